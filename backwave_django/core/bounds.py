@@ -26,7 +26,7 @@ MAX_WIRE_NAME_CHARS = 200
 MAX_QUEUE_CHARS = 100
 #: The row with this name, which no queue can have, holds the pause of all queues and schedules.
 ALL_QUEUES = ""
-#: The due time of a parked job, if the pause of its type has no end. The column cannot be NULL.
+#: Jobs of a paused type are postponed to this time if the pause has no end. The column has no NULL.
 UNTIL_RESUMED = datetime(9000, 1, 1, tzinfo=UTC)
 MAX_ENVIRONMENT_CHARS = 100
 MAX_UNIQUE_KEY_CHARS = 255
@@ -89,8 +89,8 @@ SHORT_DRAIN_GRACE = timedelta(milliseconds=250)
 PROGRESS_INTERVAL = timedelta(milliseconds=750)
 #: A drain still ends if the database is down during its last report.
 EXIT_GRACE = timedelta(seconds=1)
-#: After a web process has sent a hint, it sends no other for this long. So pumps poll once more
-#: at the end of that time.
+#: After a web process has sent a hint (a wake-up notification), it sends no other for this long. So
+#: pumps poll once more at the end of that time.
 HINT_THROTTLE_WINDOW = timedelta(milliseconds=10)
 #: When hints cause empty claims, the pump delays the next by this many times the claim's duration.
 EMPTY_HINT_BACKOFF_FACTOR = 5

@@ -23,6 +23,10 @@ reference. The package ``store`` explains the words. These rules apply to all me
 
 An *edge* is a ``Dependency`` row. A job is *unroutable* if the pump that claimed it could not run
 its type, version or arguments. A schedule has a ``shape`` only if code saved it at run time.
+
+A job or a schedule is *marked* if it has ``even_if_closed``, and so runs although its owner is
+closed. A workflow's *mark* is something else: the record that it was cancelled or restarted. In a
+batch, one *call* of the job function serves a *leader* and its *followers*.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -289,10 +293,11 @@ class Store(Protocol):
         """
 
     def keep_slot(self, *, lease_id: UUID, key: str) -> bool:
-        """Make a leased job a holder of the kept limit ``key``, until it ends or is deleted.
+        """Let a leased job keep a slot of the limit ``key``, until the job ends or is deleted.
 
-        The job and its lease lose their marks; see ``core.limits.kept``. If the lease no longer
-        exists, this changes nothing and returns false. It waits for a locked lease.
+        The stored limit keys of the job and its lease no longer say that it needs a slot; see
+        ``core.limits.kept``. If the lease no longer exists, this changes nothing and returns false.
+        It waits for a locked lease.
         """
 
     def save_checkpoints_after_lease(
@@ -803,8 +808,8 @@ class ClaimRequest(Struct, frozen=True, kw_only=True):
 
     With less than full ``housekeeping``, the claim rewrites a small batch of jobs or none, and does
     not read a large backlog again just because it has run out of jobs. It passes over the jobs
-    whose queue, priority and limit key are ``awaiting_rekeying``, as long as their level has other
-    keyed jobs.
+    whose queue, priority and outdated limit key are in ``awaiting_rekeying``, as long as that queue
+    and priority have other jobs with a limit key or a share.
 
     If a complete search is slow, the store ``may_overlook_for`` this long the jobs that appear with
     a due time in the past, or outside the ``announced`` queues and priorities. If the searches
@@ -857,14 +862,14 @@ class ClaimResult(Struct, frozen=True, kw_only=True):
     In an exhausted result, ``next_opening`` is the earliest of these times that is after ``now``,
     or an earlier time at which to try again for a key that another queue is using.
     ``awaits_operator`` means that due jobs were withheld only by limits of 0, or by kept limits
-    whose holders are all waiting.
+    (``until="finished"``) whose slots all belong to waiting jobs.
 
     ``start_immediately`` has the leases of the jobs that must start without delay, because they
     count under a strict rate, or because other jobs wait for their key. ``strict_rates`` has those
     rates by lease. The functions of these jobs need permits: see ``Store.grant_permits``.
     ``charges`` has the starts that were counted under any rate, for refunds.
 
-    ``housekeeping_took`` is the time that went into shelving and parking jobs, if any did.
+    ``housekeeping_took`` is the time that went into moving blocked and paused jobs aside, if any.
     ``needs_housekeeping`` means that a later claim would have more of that to do.
     ``may_have_overlooked`` means that the store has made use of ``ClaimRequest.may_overlook_for``.
     """

@@ -1,9 +1,14 @@
 """The rule by which housekeeping and other optional work avoid delaying jobs.
 
-Shelving, parking and rekeying change many rows, so that later claims are cheap. While a pump is
-starting jobs, it does such work in small batches, and rests for nine times as long after each. It
-also scans a large backlog in small pages. A pump that has started nothing for a while delays
-nobody, and works at full speed.
+*Housekeeping* rewrites many waiting jobs, so that later claims are cheap. There are three kinds:
+
+- *Shelving* takes jobs that a limit blocks out of the index that polls read.
+- *Parking* postpones the jobs of a paused type to the end of the pause.
+- *Rekeying* gives a limit key to jobs that were stored before their type had that limit.
+
+While a pump is starting jobs, it does such work in small batches, and rests for nine times as long
+after each. It also scans a large backlog in small pages. A pump that has started nothing for a
+while delays nobody, and works at full speed.
 """
 
 from datetime import datetime, timedelta

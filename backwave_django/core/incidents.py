@@ -12,6 +12,9 @@
 7. A severe incident *inhibits* those that it may cause: they are not reported, and do not end.
 8. A report stays in the outbox until it is delivered, or a newer one about the same fact is added.
 
+A *check* is one look at the system's health, and ``apply_check`` turns its problems into *reports*,
+which are the messages for people. An incident's problems are its *members*.
+
 The alerts are opaque here. ``monitor.health.incidents`` says which incident each belongs to.
 """
 

@@ -1,5 +1,8 @@
 """How the end of a shared call becomes an outcome for each of its jobs.
 
+With the ``batch`` option, one *call* of a job function serves several jobs: a *leader* and its
+*followers*. Jobs share a call only if they have the same batch *key*; see ``lifecycle.batches``.
+
 The driver first decides the outcome that the leader would get if it had run alone. Most kinds then
 simply apply to every job. A failure does not, because it may be the fault of a single item:
 
@@ -12,8 +15,8 @@ simply apply to every job. A failure does not, because it may be the fault of a 
 So no job is dead-lettered for a call that it has shared. Probes tell a bad item from an outage, in
 which halving would only multiply the calls.
 
-``core.lifecycle.batches`` defines calls, leaders and their keys. A call is passed around as its
-leader's ``LeasedJob``. Its *evidence* is its log and traceback, which only the leader stores.
+A call is passed around as its leader's ``LeasedJob``. Its *evidence* is its log and traceback,
+which only the leader stores.
 """
 
 from collections import OrderedDict
@@ -86,7 +89,7 @@ class CallJudge:
             outcomes = self._narrow_down(call, outcome)
         else:
             outcomes = [self._record_failure_alone(call, outcome)]
-        # After a requeue, a dead letter is worth a full call again.
+        # Reset the call size of dead-lettered jobs, so that they join full calls if requeued.
         for index, each in enumerate(outcomes):
             if each.state is JobState.DEAD_LETTERED:
                 outcomes[index] = each._replace(batch_key=_key_for(call, max_items=None))
@@ -217,7 +220,8 @@ def _give_back(job: LeasedJob, failed: Outcome, *, max_items: int) -> Outcome:
 def _without_evidence(outcome: Outcome) -> Outcome:
     """Return the leader's outcome as its followers get it, without the log and the traceback."""
     failure = outcome.failure and outcome.failure._replace(traceback="")
-    # Each job that waits out an outage must say so, or lifting the hold would not wake it.
+    # Only the leader needs the holds, except in an outage. If an operator lifts that hold, the
+    # store wakes only the jobs whose own outcomes have it.
     holds = outcome.holds if find_awaited_outage(outcome.holds) else ()
     return outcome._replace(failure=failure, log=None, holds=holds, leader=outcome.job_id)
 

@@ -1,4 +1,4 @@
-"""How a pump splits its claims between queues, and when it stops claiming.
+"""How a pump builds its claims, splits them between queues, and decides when to stop claiming.
 
 Weighted dispatch is smooth weighted round robin: for each slot, every queue gains its weight as
 credit. The queue with the most credit takes the slot, and pays the sum of all weights. Over any run
@@ -104,10 +104,10 @@ class ClaimBuilder:
         self._dispatcher = QueueSlotAllocator(queues=tuple(config.queues), weights=config.weights)
         #: The queues and priorities of the hints that the next claim acts on, as an ordered set.
         self._hinted: dict[tuple[str, int], None] = {}
-        #: All those that may have a new job, even if that is no reason to claim.
+        #: All queues and priorities that may have a new job, even if that is no reason to claim.
         self._announced: dict[tuple[str, int], None] = {}
         self._housekeeping = HousekeepingBudget()
-        #: The time of the last turn at housekeeping, which has several claims if there are weights.
+        #: How long the last poll spent on housekeeping. With weights, a poll has several claims.
         self._housekeeping_took = timedelta(0)
         self._awaiting_rekeying: frozenset[tuple[str, int, str | None]] = frozenset()
         self.follower_budget = FollowerBudget()
@@ -120,8 +120,9 @@ class ClaimBuilder:
         self.open = True
         #: Whether the pump stops when idle, and its last claim has shown that no job is left.
         self.is_out_of_work = False
-        #: Jobs that were claimed long before they could begin would use up their rates meanwhile,
-        #: and would count as lost if the worker were killed.
+        #: While this is true, the pump claims nothing, because its pool has no process yet. Jobs
+        #: that were claimed long before they could begin would use up their rates meanwhile, and
+        #: would count as lost if the worker were killed.
         self.awaits_first_process = config.awaits_first_process
 
     @property
@@ -135,7 +136,7 @@ class ClaimBuilder:
             self._hinted[(hint.queue, hint.priority)] = None
 
     def announce(self, queue: str, priority: int) -> None:
-        """Have the next claim look at a level that may have a new job. This triggers no claim."""
+        """Have the next claim look at a queue and priority for a new job. This starts no poll."""
         self._announced[queue, priority] = None
 
     def reconfigure_after_release(self, config: DriverConfig) -> None:
@@ -170,7 +171,8 @@ class ClaimBuilder:
     ) -> tuple[Claim, ...]:
         """Return the claims that fill ``size`` slots.
 
-        A pump ``is_idle`` if it holds no jobs. ``followers`` counts those of each job type.
+        A pump ``is_idle`` if it holds no jobs. By job type, ``followers`` counts the jobs that it
+        holds without a slot, because they share another job's batch call.
         """
         may_be_last = self._config.stop.once or (self._stops_when_idle and is_idle)
         # A claim may leave hard-to-find jobs to a later poll, but only if there will be one. The
@@ -234,7 +236,7 @@ class ClaimBuilder:
         is_first_need = answer.needs_housekeeping and budget.rests_until is None
         if is_first_need or answer.housekeeping_took is not None:
             self._housekeeping_took += answer.housekeeping_took or timedelta(0)
-            # This sets the end of the rest instead of adding to it, so it takes the turn's total.
+            # This sets the end of the rest instead of adding to it, so it takes the poll's total.
             budget.record_work(self._housekeeping_took, now=now)
         if not (answer.needs_housekeeping or self._awaiting_rekeying):
             return None

@@ -10,6 +10,10 @@ shutdown.
 The driver's helpers have a module each, except that ``maintenance`` also has the heartbeats.
 ``HeldLeases`` in ``slots`` describes the stages of a lease, such as ``running`` and ``buffered``.
 *Upkeep* is the work that no job waits for: maintenance, and heartbeats that only store progress.
+
+A claim *charges* each job to its rates, and a job that never starts gets a *refund*. In a batch,
+one *call* of the function serves a *leader*, which has the slot, and its *followers*. *Callbacks*
+are the ``on_commit`` callbacks of atomic jobs, which keep their slots after their leases end.
 """
 
 from collections.abc import Iterator, Mapping
@@ -274,6 +278,7 @@ class Driver:
                 self._record_attempt_end(event, attempt)
 
     def _settle_permit(self, event: e.AttemptEnded) -> None:
+        """Forget an ended attempt's permit, and refund its rates if its function never began."""
         if isinstance(event, e.AttemptReleased) and not event.ran:
             self._permits.refund(event.lease_id, now=self._now)
         self._permits.forget(event.lease_id)
@@ -367,7 +372,7 @@ class Driver:
     def _release_jobs_of_closed_owners(self, jobs: tuple[LeasedJob, ...]) -> tuple[LeasedJob, ...]:
         """Give back the jobs whose owners are closed, and return the others.
 
-        The store cancels them, unless they have been marked, or their owners reopened, meanwhile.
+        The store cancels them, unless meanwhile they got ``even_if_closed`` or the owner reopened.
         """
         closed = [job for job in jobs if job.is_owner_closed]
         if not closed:
@@ -590,7 +595,7 @@ class Driver:
         return commands
 
     def _give_up_on_timed_out_functions(self) -> None:
-        """Report the timeouts that are still withheld when nothing else delays the pump's exit."""
+        """Report the timeouts of functions that still run, once nothing else delays the exit."""
         held = self._held
         if held.withheld and (self.draining or self._expects_no_jobs()) and held.is_empty():
             for lease_id in tuple(held.withheld):
@@ -624,6 +629,7 @@ class Driver:
         )
 
     def _cut_drain_short_if_asked(self, ends_at: datetime) -> tuple[c.Command, ...]:
+        """After ``DrainCutShort``, ask the jobs to stop now, but let ``at_most_once`` ones end."""
         if not self._is_drain_cut_short:
             return ()
         jobs = [attempt.job for attempt in self._held.iter_active_attempts()]

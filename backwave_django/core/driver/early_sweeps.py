@@ -1,7 +1,10 @@
 """Early settle sweeps, so that a child whose parents have ended need not wait for the regular one.
 
-A hint is followed by two sweeps. The first may come too soon: it may use a cached check for work,
-or miss a report that is still committing, or an enqueue whose own hint was throttled.
+A *settle sweep* schedules or cancels the children of finished jobs. A *hint* is a ``SettleHinted``
+event, which says that such a child may be waiting.
+
+A hint is followed by two sweeps, because the first may come too soon. It may use a cached check for
+work, or miss a report that is still committing, or an enqueue whose own hint was throttled.
 
 Each sweep doubles the pause before the next. So a child that stays locked, or a steady stream of
 new dependencies, costs a pump one sweep per second. An urgent hint or a quiet second resets that.

@@ -73,7 +73,8 @@ class _AttemptEnd(Struct, frozen=True, tag=True, tag_field="kind"):
 class AttemptSucceeded(_AttemptEnd, frozen=True):
     """An event that says a job function returned. ``output`` and ``tags`` are JSON strings.
 
-    ``own_ends`` are those of the jobs of a batch whose items have failed, and may include its own.
+    If the function has served a batch, ``own_ends`` has an end for each job whose items have
+    failed. That may include the job of ``lease_id``.
     """
 
     lease_id: UUID
@@ -168,10 +169,10 @@ class AttemptReleased(_AttemptEnd, frozen=True, kw_only=True):
     #: A new configuration, if the worker has only just imported the job's type. The job was claimed
     #: without the options of its type, and has not begun.
     config: DriverConfig | None = None
-    #: The time spent on rekeying this job and those behind it, if the rest of
-    #: them can wait, because they stand in no other job's way.
+    #: The time spent on giving their type's current limit key to this job and those behind it. It
+    #: is set only if the remaining jobs can wait for theirs, because they block no other job.
     rekeying_took: timedelta | None = None
-    #: The ends of the jobs of a shared call that have kept it from beginning.
+    #: If some jobs of a batch have kept its function from being called, this has their ends.
     own_ends: tuple[OwnEnd, ...] = ()
 
 

@@ -5,9 +5,10 @@ them, and it purges once a minute. A process that is recycled every few seconds 
 by itself. But each heartbeat and each stop in the table of pumps proves that the database took a
 write at that time. An outage that can expire a live pump's leases leaves a gap in those times.
 
-Pumps that cron starts leave such gaps too. So there is a second proof: all leases had expired, two
-pumps then wrote more than a heartbeat interval apart, and still nobody has renewed or taken one.
-After an outage, the first write comes when the database is back, so the grace period remains.
+If cron starts the pumps, the times have gaps even without an outage. So there is a second proof:
+after all leases had expired, two pumps wrote more than a heartbeat interval apart, and still nobody
+has renewed or taken a lease. This is safe after an outage too. The first write then comes when the
+database is back, so live pumps have had the time between the two writes to renew their leases.
 """
 
 from collections.abc import Sequence

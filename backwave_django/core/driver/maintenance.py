@@ -1,4 +1,13 @@
-"""Contact with the store, and the work that is due from time to time: sweeps and schedules."""
+"""When a pump sends its heartbeats, and does its maintenance: sweeps, purges and schedules.
+
+The driver uses three of these classes. ``HeartbeatScheduler`` times the heartbeats, and the retries
+after a database error. ``MaintenanceQueue`` hands out one maintenance command at a time, with help
+from ``ScheduleWatcher`` and ``MaintenanceBackoff``. ``SweepsBeforeIdleStop`` keeps a pump from
+stopping as idle while a sweep could still make jobs due.
+
+An *expiry sweep* recovers the jobs of expired leases. A *settle sweep* schedules or cancels the
+children of finished jobs, and ends the jobs that have missed their deadlines.
+"""
 
 from collections import deque
 from collections.abc import Iterator, Mapping

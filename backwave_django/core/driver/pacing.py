@@ -1,4 +1,9 @@
-"""When to poll for jobs again, and when to report outcomes again whose rows were locked."""
+"""When to poll for jobs again, and when to report outcomes again whose rows were locked.
+
+A *poll* is one claim, or several if the queues have weights. A *hint* is a wake-up notification.
+After sending one, a web process suppresses further hints for ``HINT_THROTTLE_WINDOW``. So a hint
+causes a *follow-up poll* at the end of that time, which finds the jobs that were not announced.
+"""
 
 from datetime import datetime, timedelta
 
@@ -87,9 +92,11 @@ class PollScheduler:
         self._delay = interval
         self._delay_at_last_poll = interval
         self._has_found_jobs = False
-        #: Another poll is wanted after the one under way: for a good reason, or because of a hint.
+        #: Why another poll is wanted after the one under way: the driver has requested it, a hint
+        #: has arrived, or a hint has arrived that other pumps may act on first.
         self._is_poll_requested = self._has_hint = self._has_deferred_hint = False
         self._is_polling_for_hint = self._is_polling_for_due_time = False
+        #: How many polls for hints were sent since the last one that found jobs.
         self._empty_claims = 0
         #: Whether the last claim found nothing, and has more to search.
         self.is_searching = False

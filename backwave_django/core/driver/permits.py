@@ -1,5 +1,9 @@
 """How a pump gets permits for the jobs that wait to be called; see ``core.limits.permits``.
 
+Under a strict rate, a claimed job waits in its slot for a *permit*, which is a short span of time
+within which its function must be called. A job that misses that span asks for a longer one. The job
+was *admitted* when the claim counted it against the rate.
+
 A *charge* is a start that a claim has counted against a rate. A *refund* takes a charge back.
 """
 
@@ -34,7 +38,8 @@ _MAX_WAIT_UNDER_LONG_PERIOD: Final = timedelta(minutes=1)
 class PermitWait(Struct):
     """A running attempt under strict rates.
 
-    ``ask_at`` is set while it waits for a permit. ``last`` is the one that it has had.
+    ``ask_at`` is set while it waits for a permit. ``last`` is its latest permit, until that is
+    given back. ``extra_time`` is how much longer than usual its next permit must be valid.
     """
 
     rates: tuple[StrictRate, ...]

@@ -1,4 +1,9 @@
-"""The slots of a pump: running attempts, their timeouts, and outcomes that wait for the store."""
+"""The slots of a pump: running attempts, their timeouts, and outcomes that wait for the store.
+
+``HeldLeases`` records the stage of each lease, and ``Slots`` starts, times out and stops attempts.
+In a batch, one *call* of the function serves several jobs. Here, the lease of its first job, the
+*leader*, stands for them all, and ``HeldCalls`` adds the *followers* to what goes to the store.
+"""
 
 from collections.abc import Iterable, Iterator, Mapping
 from datetime import datetime, timedelta
@@ -54,7 +59,11 @@ class RunningAttempt(Struct):
 
 
 class WaitingSuspect(Struct):
-    """A job that occupies a slot until its trial. ``is_marked`` means that its lease says so."""
+    """A job that occupies a slot until its trial.
+
+    ``is_marked`` means that its lease records the wait, so the pump's death would not count as the
+    job's loss.
+    """
 
     job: LeasedJob
     strict_rates: tuple[StrictRate, ...]
@@ -133,7 +142,7 @@ class HeldLeases:
     def pending_timeouts(self) -> tuple[Outcome, ...]:
         """Return the withheld timeouts, which go into the leases in case this pump ends first.
 
-        That of a shared call is left out, because it must not count against its leader.
+        A call with followers is left out, because its timeout would count against its leader alone.
         """
         timeouts = (each.outcome for each in self.withheld.values())
         return tuple(each for each in timeouts if not self.calls.is_shared(each.lease_id))

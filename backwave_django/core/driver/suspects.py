@@ -1,8 +1,11 @@
 """The suspects that wait in a pump's slots for their trials; see ``core.lifecycle.trials``.
 
-A pump has a fixed *room* for trials, which counts as 1. A trial of a kind of which ``at_once`` may
-run together takes ``1 / at_once`` of it. A suspect is *marked* once its lease says that it is only
-waiting. A *crowd* is more suspects than can be tried one by one.
+A suspect was running when a process died, and its next attempt is its *trial*. To find the culprit,
+a pump runs only a few trials at once. The more often a job was lost, the lower its ``at_once``.
+
+A pump has a fixed *room* for trials, which counts as 1. Each trial takes ``1 / at_once`` of it, so
+eight trials with ``at_once=8`` fill it, and so does one with ``at_once=1``. A suspect is *marked*
+once its lease says that it is only waiting. A *crowd* is too many suspects to try one by one.
 """
 
 from collections import Counter
@@ -32,7 +35,7 @@ from backwave_django.core.lifecycle.trials import (
 )
 from backwave_django.core.limits.permits import StrictRate
 
-#: Nothing tells a pump that another one's trial has ended.
+#: How often a pump tries to start suspects. Nothing tells it that another pump's trial has ended.
 _CHECK_INTERVAL: Final = timedelta(milliseconds=500)
 
 

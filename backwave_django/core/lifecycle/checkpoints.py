@@ -3,6 +3,9 @@
 In this module, every such saved value is a *checkpoint*, and its name shows its kind; see
 ``parse_checkpoint_name``. A *gather* is a call of ``ctx.gather()``. Its *snapshot* records how the
 gathered jobs had ended.
+
+The module has three parts: the names of checkpoints, the stored form of waits and what a requeue
+deletes, and the rule by which saved progress resets a job's counts of failures.
 """
 
 import json
@@ -107,8 +110,8 @@ def handle_key(job_id: object) -> str:
 class ReplayMarker(StrEnum):
     """A kind of checkpoint that a replay of the job needs, besides the results of its steps.
 
-    A mark is saved together with the next step. If the attempt ends before that, the next attempt
-    may observe something else.
+    A marker records what an attempt has observed, so that a replay takes the same path. It is saved
+    with the next step. If the attempt ends before that, the next one may observe something else.
     """
 
     #: The exception of a remembered call, or ``CLEARED_EXCEPTION`` if the call is to be made again.
@@ -128,7 +131,7 @@ class ReplayMarker(StrEnum):
         return f"{self} "
 
     def key(self, name: str, number: int = 1) -> str:
-        """Return the checkpoint name of the ``number``-th mark of this kind on step ``name``."""
+        """Return the checkpoint name of the ``number``-th such marker on step ``name``."""
         key = f"{self} {number} {name}"
         if len(key) <= MAX_CHECKPOINT_NAME_CHARS:
             return key

@@ -91,13 +91,13 @@ class NewJob(Struct, frozen=True, kw_only=True):
       ``None``, these override the values of the job's type and group.
     - ``share``: the share in which the job takes its turn, or empty.
     - ``about``: what the job is about, for people.
-    - ``owner``: whose work it is. Only a job with an owner has an ``exemption``.
+    - ``owner``: whose work it is. With an ``exemption``, it runs even if that owner is closed.
     - ``is_shared``: it has no owner because the caller said so. Not stored.
     - ``debounce``: needs ``IfDuplicate.WAIT``.
     - ``is_copy``: an operator repeats a stored job, and is told if its key is taken. Not stored.
     - ``is_after_commit``: the caller has committed, so an error would lose the job. Not stored.
-    - ``batch_key``, ``batch_items``: see ``core.lifecycle.batches``. The store adds the key's wait
-      to ``due_at``.
+    - ``batch_key``, ``batch_items``: which jobs it can share a batch with, and its number of items;
+      see ``core.lifecycle.batches``. The store adds the wait in the key to ``due_at``.
     """
 
     id: UUID
@@ -172,7 +172,7 @@ class LeasedJob(NamedTuple):
     - ``is_exclusive`` means that the lease is also a lock; see ``core.lifecycle.exclusivity``.
     - ``progress`` is the last that an earlier attempt reported, from ``Progress.encode``.
     - ``is_owner_closed`` means that the job must not start; see ``core.lifecycle.owners``.
-    - ``followers`` are the other jobs of the call that it leads; see ``core.lifecycle.batches``.
+    - ``followers`` are the other jobs of its batch, which the same call of the function serves.
     """
 
     lease_id: UUID

@@ -49,7 +49,7 @@ class OutcomeEvent:
 class EndedJob(Struct, frozen=True):
     """The facts about an ended job from which its observers' jobs are built.
 
-    ``tags`` is a JSON string.
+    ``tags`` is a JSON string. ``is_marked`` means that the job has ``even_if_closed=True``.
     """
 
     job_id: UUID

@@ -177,7 +177,7 @@ class Outcome(NamedTuple):
     completes_scheduled_run: bool = False
     #: Whether this release adds to the job's count of interruptions.
     is_interruption: bool = False
-    #: Whether that interruption also adds to the count of blamed ones.
+    #: Whether the job may have caused that interruption, which then also adds to ``blamed``.
     is_blamed: bool = False
     #: Whether the pump releases the job because the claim has found its owner closed.
     is_owner_closed: bool = False
@@ -186,11 +186,11 @@ class Outcome(NamedTuple):
     retrying_since: datetime | None = None
     retry_until: datetime | None = None
     next_call: NextCall | None = None
-    #: After a shared call, the job that has led it. Only that job's outcome has the call's log and
-    #: traceback, and the IDs of its ``followers``, in hexadecimal and separated by spaces.
+    #: If one call has served a batch of jobs, the first of them. Only that job's outcome has the
+    #: log, the traceback, and the IDs of the other jobs (``followers``), as space-separated hex.
     leader: UUID | None = None
     followers: str | None = None
-    #: Replaces the job's key, if its next call must have another size.
+    #: Replaces the job's batch key, if its next batch must have another size.
     batch_key: str | None = None
 
     def __repr__(self) -> str:

@@ -5,7 +5,7 @@ of jobs. Two things then stop the owner's jobs:
 
 - A claim says which of its jobs have a closed owner. The pump gives those back without starting
   them, and the store cancels them. So an enqueue need not know who is closed, and cannot race with
-  a closing.
+  a closing. Only a job with an ``Exemption`` still runs.
 - Pumps *visit* each closed owner, in their sweeps. A visit passes through the ``VisitStage``s, one
   page of rows per transaction. The row has the position, so any pump can continue. A visit is not a
   job, because the owner's jobs may fill every slot.
@@ -22,7 +22,7 @@ from uuid import UUID
 VISIT_EVERY: Final = timedelta(days=1)
 #: An erasure that has been held up for this long raises an alert.
 ALERT_IF_HELD_UP_FOR: Final = timedelta(days=1)
-#: A job that has been cancelled with another's closing raises an alert for this long.
+#: How long the alert lasts if closing an owner has cancelled a dependent that was meant to run.
 ALERT_OF_LOST_DEPENDENT_FOR: Final = timedelta(days=1)
 #: The ``cause`` of such a job's ``Notice`` is this, followed by the job's ID.
 LOST_DEPENDENT_PREFIX: Final = "lost dependent "
@@ -44,7 +44,7 @@ class VisitStage(StrEnum):
 
     #: Cancel the waiting jobs, and ask the running ones to stop.
     STOP_JOBS = "stop_jobs"
-    #: Look for a marked job that has failed. Its requeue may need any of the other jobs.
+    #: Look for a failed job with ``even_if_closed``. Its requeue may need any of the other jobs.
     CHECK_JOBS = "check_jobs"
     DELETE_JOBS = "delete_jobs"
     #: Delete the owner's schedules and Celery results.

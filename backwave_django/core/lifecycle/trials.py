@@ -1,17 +1,18 @@
 """How many suspects a worker runs at once, and which of them get a process of their own.
 
-A process of its own convicts a job at once, but only if the pump survives it. A container that runs
-out of memory is killed as a whole, and each further process brings that nearer. So the more often
-suspects were lost, the fewer run at once, which finds the culprit by elimination. A suspect's
-attempt is its *trial*. After three losses, a trial is the only one in its container.
+A suspect was running when a process died, and its next attempt is its *trial*. If it kills a
+process of its own, it is the culprit, but only a pump that survives can report that. A container
+that runs out of memory is killed as a whole, and each further process brings that nearer. So the
+more often suspects were lost, the fewer run at once, which finds the culprit by elimination. After
+three losses, a trial is the only one in its container.
 
 A suspect waits for its trial in its slot. If it gave the slot up, it would lose its place in the
 queue, and the next job could be another culprit. Its lease says that it is only waiting, so the
 worker's death does not count as its loss.
 
 Most losses are evictions, for which no job is to blame. So nobody waits long for a long job. Past
-``MAX_TRIAL_WAIT``, suspects start anyway, unless a trial has to run alone. They then go back to the
-queue, where another worker may take them.
+``MAX_TRIAL_WAIT``, suspects start anyway. But if a trial has to run alone, they go back to the
+queue instead, where another worker may take them.
 """
 
 from collections.abc import Mapping

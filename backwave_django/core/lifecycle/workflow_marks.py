@@ -1,6 +1,7 @@
 """What a requeue, a retry and a restart may do to a workflow that was cancelled or restarted.
 
-Both actions *mark* a workflow, so that requeuing the failures of an outage does not start it again.
+Cancelling or restarting a workflow leaves a record on it, called its *mark*. Without that, an
+operator who requeues all the failures of an outage would start the workflow again.
 
 ====================  ==================  ===========================  ===================
 The workflow is       Requeue of a step   Retry                        Restart
@@ -19,8 +20,8 @@ The parts that a step has gathered form a workflow of their own. While the step'
 marked, that one can be neither retried nor restarted.
 
 A step that had been cancelled before the mark was not meant to come back with the workflow, so a
-retry leaves it alone. The times tell the two kinds apart. Even if that leaves nothing to run, the
-retry lifts the mark, or the step could never be requeued.
+retry leaves it alone. Such a step has ended before the time of the mark. Even if that leaves
+nothing to run, the retry lifts the mark, or the step could never be requeued.
 """
 
 from collections.abc import Collection, Iterable

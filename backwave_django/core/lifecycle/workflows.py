@@ -98,7 +98,7 @@ class RetryScope(StrEnum):
 class StateAndCause(Struct, frozen=True):
     """The state of a workflow's job, and its cause if the job has ended.
 
-    A job that ``ended_before_mark`` was not ended by the cancellation of its workflow.
+    ``ended_before_mark`` means that the job had already ended when its workflow was cancelled.
     """
 
     state: JobState

@@ -4,6 +4,8 @@ All scheduled times up to a schedule's ``cursor`` have been enqueued or skipped.
 first scheduled time after the cursor. A decision moves both forward. Pumps that see the same row at
 the same instant make the same decision. The store applies it only if the row has not changed, so
 each run is enqueued once.
+
+A *run* is one scheduled time here, and a schedule's *problem* is the error that operators see.
 """
 
 import json
@@ -121,7 +123,10 @@ class UnfinishedJob(NamedTuple):
 
 
 class ScheduleRow(Struct, frozen=True, kw_only=True):
-    """One stored schedule. ``owner`` is ``None`` if an operator created it.
+    """One stored schedule.
+
+    ``owner`` is the project whose code has declared or saved it, or ``None`` for an operator's. It
+    has a ``retired_at`` once that code no longer declares it.
 
     ``next_at`` is the next time that the last decision expected. If the rule now gives another,
     somebody has edited the row. ``missed_at`` is the time of a skipped run that nobody asked to

@@ -77,8 +77,9 @@ def apply_decision(
 def _may_wait_for(unfinished: Sequence[UnfinishedJob]) -> bool:
     """Return whether a run with ``no_overlap`` waits for these jobs, instead of being skipped.
 
-    A job that makes up for an old run must not cost the current one. The job that waits is enqueued
-    on time, so later runs are skipped, and a slow schedule returns to its times.
+    It waits only for a single job that is catching up on a missed run, because that should not cost
+    the current run. The waiting job is no catch-up itself, so later runs are skipped as usual, and
+    a slow schedule returns to its regular times.
     """
     return len(unfinished) == 1 and unfinished[0].is_catch_up
 
