@@ -293,7 +293,8 @@ class LevelReader:
         discovery.has_finished_a_scan = True
         # A scan that has only listed subqueues does not know how many jobs they have.
         # The level becomes small only if a scan of its unshelved jobs has read just a few.
-        discovery.is_large &= scan.with_shelved or not 0 < scan.jobs < self._claim.tuning.small_page
+        has_read_few = 0 < scan.jobs < self._claim.tuning.small_page
+        discovery.is_large &= scan.with_shelved or not has_read_few
         self._schedule_next_scan(jobs=scan.jobs, subqueues=scan.subqueues)
 
     def _schedule_next_scan(self, *, jobs: int, subqueues: int) -> None:

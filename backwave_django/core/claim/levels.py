@@ -119,8 +119,7 @@ class LevelSearch:
         """
         if waiting := self.claim.request.awaiting_rekeying:
             heads = self._backlog.heads
-            # These two fields are the level's queue and priority.
-            level = self.level[:2]
+            level = (self.level.queue, self.level.priority)
             passed_over = [heads[each] for each in heads if (*level, each.key) in waiting]
             if len(passed_over) < len(heads):
                 self.memory.locked_heads.update(passed_over)
@@ -163,9 +162,8 @@ class LevelSearch:
         inspected = [head for head in heads if head.subqueue in self._first_jobs]
         # Inspect the new candidates, unless there have been many inspections in a row and some
         # candidates could already start.
-        if len(inspected) < len(heads) and not (
-            inspected and self._inspections >= _MAX_CONSECUTIVE_INSPECTIONS
-        ):
+        has_inspected_enough = inspected and self._inspections >= _MAX_CONSECUTIVE_INSPECTIONS
+        if len(inspected) < len(heads) and not has_inspected_enough:
             # Another inspection in a row means that many subqueues are empty or blocked, as they
             # are when other pumps serve the level too. So each one looks further ahead.
             extra = min(job_count * (4**self._inspections - 1), self.claim.tuning.lookahead)
@@ -397,9 +395,8 @@ class LevelSearch:
                 is_used_by_other_queue = capacity.reservation or capacity.is_used_by_other_queue(
                     self.level.queue
                 )
-                # The next subqueue may starve if it competes with another queue or for several
-                # keys.
-                heads += [head] if is_used_by_other_queue or len(head.waited_for) > 1 else []
+                may_starve = is_used_by_other_queue or len(head.waited_for) > 1
+                heads += [head] if may_starve else []
         if any(head.subqueue not in self._first_jobs for head in heads):
             self._read_first_jobs(dict.fromkeys(heads), load_capacities=False)
         heads = [head for head in heads if head.subqueue in self._first_jobs]

@@ -157,6 +157,7 @@ def _in_order_of_turns(order: TurnOrder) -> Iterable[SubqueueHead]:
         for head in share.by_age:
             by_round.append((rounds[head.round_robin_key], len(by_round), head))
             rounds[head.round_robin_key] += 1
-        ranked += [(place, each[2].first, each[2]) for place, each in enumerate(sorted(by_round))]
+        in_turn = [head for _round, _age, head in sorted(by_round)]
+        ranked += [(place, head.first, head) for place, head in enumerate(in_turn)]
     # The first subqueue of each share comes before the second of any share. Age breaks ties.
     return [head for *_rank, head in sorted(ranked, key=lambda each: each[:2])]

@@ -180,9 +180,8 @@ class QueueSearch:
         memory = self._memory
         skipped = self._survey.skipped_types
         # The jobs of skipped types were left out when their shelves were read.
-        is_outdated = claim.request.declared != memory.declared or not (
-            memory.skipped_types <= skipped
-        )
+        has_resumed_types = not memory.skipped_types <= skipped
+        is_outdated = claim.request.declared != memory.declared or has_resumed_types
         memory.declared = claim.request.declared
         memory.skipped_types = skipped
         is_scanning = any(

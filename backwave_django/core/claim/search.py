@@ -199,10 +199,9 @@ class ClaimSearch:
                 and self._ledger.free_slots_for(level.plain_subqueue, queue_keys)
             ):
                 return
-            if (
-                not (self._has_keyed_jobs(level) and self._try_lease_keyed_jobs(level, queue_keys))
-                and level.has_plain
-            ):
+            # A level's search leases its plain jobs too.
+            searched = self._has_keyed_jobs(level) and self._try_lease_keyed_jobs(level, queue_keys)
+            if not searched and level.has_plain:
                 self._lease_plain_jobs(level.plain_subqueue, queue_keys)
 
     def _lease_plain_jobs(self, subqueue: Subqueue, queue_keys: tuple[str, ...]) -> None:

@@ -361,13 +361,11 @@ class MaintenanceBackoff:
         kind = type(command).__name__
         failures = self._failures[kind] = self._failures.get(kind, 0) + 1
         if isinstance(command, Purge):
-            self._backoff_until[kind] = now + PURGE_INTERVAL * 2 ** min(
-                failures - 1, _MAX_BACKOFF_DOUBLINGS
-            )
+            doublings = min(failures - 1, _MAX_BACKOFF_DOUBLINGS)
+            self._backoff_until[kind] = now + PURGE_INTERVAL * 2**doublings
         elif failures > 1:
-            self._backoff_until[kind] = now + self._every * 2 ** min(
-                failures - 2, _MAX_BACKOFF_DOUBLINGS
-            )
+            doublings = min(failures - 2, _MAX_BACKOFF_DOUBLINGS)
+            self._backoff_until[kind] = now + self._every * 2**doublings
 
     def record_result(self, command: StoreCommand) -> None:
         """Record a success, which ends the backoff."""

@@ -172,8 +172,8 @@ class TrialScheduler:
         is_wary = any(suspect.limits == SECOND_TRIAL for suspect in waiting)
         for suspect in sorted(waiting, key=lambda each: (each.job.lost, not each.job.deadline)):
             room -= Fraction(1, suspect.limits.at_once)
-            # In that case, first trials must leave half of the room unused.
-            if room < (Fraction(1, 2) if is_wary and suspect.limits == FIRST_TRIAL else 0):
+            must_stay_free = Fraction(1, 2) if is_wary and suspect.limits == FIRST_TRIAL else 0
+            if room < must_stay_free:
                 break
             chosen.append(suspect)
             self._last_turn_at = now

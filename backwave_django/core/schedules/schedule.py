@@ -282,9 +282,8 @@ def _decide_for_valid_schedule(
             schedule, describe_backward_clock_jump(schedule.cursor, now=now)
         )
     # This pump does not know the job type, or knows only an older version of it.
-    if known is not None and known.get(schedule.spec.wire_name, 0) < to_job_type_version(
-        schedule.spec.payload_version
-    ):
+    version = to_job_type_version(schedule.spec.payload_version)
+    if known is not None and known.get(schedule.spec.wire_name, 0) < version:
         if now - schedule.next_at > UNKNOWN_JOB_TYPE_GRACE:
             return _decision_to_record_problem(schedule, _describe_unknown_job_type(schedule))
         return None

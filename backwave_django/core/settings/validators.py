@@ -10,7 +10,7 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from datetime import timedelta
-from math import isfinite
+from math import inf, isfinite
 from typing import Final
 
 from backwave_django.core.durations import GROUPED_DIGITS_PATTERN, ZERO, as_duration
@@ -33,10 +33,11 @@ class DottedPath(str):
 def integer_validator(*, minimum: int = 1, maximum: int | None = None) -> Validator[int]:
     """Return a validator for an integer from ``minimum`` to ``maximum``."""
     bounds = f", {minimum:,} or more" if maximum is None else f" from {minimum:,} to {maximum:,}"
+    highest = inf if maximum is None else maximum
 
     def validate(value: object, name: str) -> int:
         parsed = _parse_numeric_string(value)
-        if type(parsed) is int and minimum <= parsed <= (parsed if maximum is None else maximum):
+        if type(parsed) is int and minimum <= parsed <= highest:
             return parsed
         raise invalid_value_error(name, value, f"an integer{bounds}")
 
@@ -46,15 +47,14 @@ def integer_validator(*, minimum: int = 1, maximum: int | None = None) -> Valida
 def number_validator(*, minimum: float, maximum: float | None = None) -> Validator[float]:
     """Return a validator for a finite number from ``minimum`` to ``maximum``."""
     bounds = f", {minimum:g} or more" if maximum is None else f" from {minimum:g} to {maximum:g}"
+    highest = inf if maximum is None else maximum
 
     def validate(value: object, name: str) -> float:
         parsed = _parse_numeric_string(value)
         if isinstance(parsed, int | float) and not isinstance(parsed, bool):
             with suppress(OverflowError):  # an integer that no float holds
                 as_float = float(parsed)
-                if isfinite(as_float) and minimum <= as_float <= (
-                    as_float if maximum is None else maximum
-                ):
+                if isfinite(as_float) and minimum <= as_float <= highest:
                     return as_float
         raise invalid_value_error(name, value, f"a number{bounds}")
 
