@@ -1,9 +1,14 @@
-"""Shortens Python's switch interval while a claim searches, or a job waits for a permit.
+"""Shortens Python's thread switch interval during work that must not wait long for the GIL.
 
-Beside a job that computes, a thread waits a whole interval for the GIL after each system call. At
-the default of 5 ms, a statement then takes about 35 ms. A search would take several times as long,
-while slots are idle and its keys are locked. A permit would often expire before its job sees it.
-The interval is not shortened for good, because more switches slow down the computing jobs.
+While a CPU-bound job runs, any other thread waits a whole interval for the GIL after each system
+call. At the default of 5 ms, an SQL statement then takes about 35 ms. That hurts in two places:
+
+- A claim's search for jobs under limits would take several times as long, while slots are idle and
+  its limit keys are locked.
+- A job under a strict rate needs a *permit* to start, which is valid only for a moment. It would
+  often expire before the job sees it.
+
+The interval is not shortened for good, because more switches slow down CPU-bound jobs.
 """
 
 import sys

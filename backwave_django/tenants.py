@@ -4,6 +4,10 @@ Name them in the settings::
 
     TENANT = ("backwave_django.tenants.current_schema", "backwave_django.tenants.in_schema")
     BACKWAVE = {"CARRY": {"tenant": TENANT}}
+
+Only those two are public. Backwave uses the rest of this module to check that a job's tenant still
+exists, to remember which tenant registered an ``on_commit`` callback, and to keep the content types
+of tenants apart.
 """
 
 from collections.abc import Callable, Iterator, Mapping
@@ -161,7 +165,8 @@ def _wrap_callback_with_tenant(call: Callable[[], object], tenant: Any) -> Calla
 
     def callback() -> None:
         original_tenant = connection.tenant
-        # Only a copy shows whether the callback enters this same tenant on purpose.
+        # The callback may itself enter the tenant that is already active. Put a copy on the
+        # connection, so that ``in_commit_callback_tenant`` can tell by identity whether it has.
         tenant_copy = connection.tenant = copy(original_tenant)
         token = _commit_callback_tenants.set((tenant_copy, tenant))
         try:
@@ -326,8 +331,8 @@ def _get_tenant_pk(schema: str) -> str | None:
     tenant = _get_tenant_connection().tenant
     if isinstance(tenant, Model):
         return str(tenant.pk)
-    # ``schema_context`` sets a stand-in without a key. No query can run on an event loop, so the
-    # stand-in keeps what the last one has found.
+    # ``schema_context`` sets a fake tenant without a primary key, so query for the key. That is
+    # not allowed on an event loop, so remember the last result on the fake tenant, as a fallback.
     with suppress(SynchronousOnlyOperation) if hasattr(tenant, "backwave_pk") else nullcontext():
         row = find_tenant_row(schema)
         tenant.backwave_pk = None if row is None else str(row.pk)

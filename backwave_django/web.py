@@ -240,6 +240,7 @@ class _WebProcessPumps:
                 logger.warning(message, alias, capacity, needed)
 
     def _run_node(self) -> int:
+        # ``registry.source`` is the Celery integration, if the project uses it.
         if registry.source is not None:
             registry.source.require_pool_choice()
         if registry.source is not None and registry.source.get_prefork_settings() is not None:

@@ -1,8 +1,7 @@
 """The wiring that connects the parts of Backwave once Django has loaded the models.
 
-``jobs`` cannot import models, so it reaches the tables through the ports that are set here.
-
-The *ports* are the objects through which ``jobs`` calls the store, the monitor and the operations.
+``BackwaveConfig.ready`` calls ``set_up_backwave``. The ``jobs`` package cannot import models, so it
+calls the store, the monitor and the operations through *ports*, which are set here.
 """
 
 import sys
@@ -136,6 +135,7 @@ def _toggle_optional_features(*, setting: str = "BACKWAVE", **_: object) -> None
     if _has_valid_setting("JOB_OPTIONS"):
         overrides = JobOptionOverrides(get_config().job_options)
     registry.set_option_overrides(overrides)
+    # Each enqueue calls these hooks, to pass context such as the tenant on to its job.
     carry_hooks.read = carry_hooks.read_tenant = carry_hooks.guard = None
     if _has_valid_setting("CARRY"):
         carry_hooks.read = carried.read_carried_tags

@@ -5,7 +5,8 @@ once a minute, and before a planned exit. If none does, web processes take over,
 setting names a recipient.
 
 A *report* tells the recipient that a problem has begun or is over. It stays in the *outbox*, which
-is part of the stored alert state, until it has been delivered.
+is part of the stored alert state, until it has been delivered. All processes share that state, and
+elect one of themselves for each check. A problem is *confirmed* once two checks have seen it.
 """
 
 import threading
@@ -122,7 +123,7 @@ class _OutageAwareAlertChecker:
         """Check for alerts, or report that the database is unavailable."""
         now = timezone.now().astimezone(UTC)  # The database's clock may be out of reach.
         try:
-            # This only tests the server, because one that hangs would block the check forever.
+            # Ping the server with a timeout first. If it hangs, the check would block forever.
             read_with_timeout(bool)
             if self._outage.last_seen:  # The previous check found the database unavailable.
                 merge = partial(incidents.merge_states, other=self._outage)
@@ -182,7 +183,7 @@ def check_alerts_before_exit() -> None:
         return
 
     def check() -> None:
-        read_with_timeout(bool)  # A server that hangs would block the check forever.
+        read_with_timeout(bool)  # A ping, because a server that hangs would block the check.
         check_and_send_alerts(is_last=True)
 
     # The check closes the connections of its thread, and the caller may still need its own.

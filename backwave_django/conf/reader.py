@@ -1,4 +1,9 @@
-"""The reader that validates the sections of ``BACKWAVE`` against their declarations."""
+"""The parser that validates the dicts in ``BACKWAVE`` against their declarations.
+
+A *section* is a dataclass, such as ``Config``, that declares the settings of one dict. Each
+setting's ``read`` is its validator. A ``NestedSection`` there stands for an inner dict, such as
+``MAIL``, and ``NestedSectionsByName`` for a dict of such dicts, such as ``GROUPS``.
+"""
 
 import re
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,4 +1,9 @@
-"""Sends mail through backends other than SMTP, such as Anymail's, which report each recipient."""
+"""Sends mail through backends other than SMTP, such as Anymail's, which report each recipient.
+
+The mail job calls ``deliver_via_anymail``. It records whether each recipient's mail was sent, was
+refused, or is waiting for a retry, and raises ``GiveUp`` if a retry would be useless or would send
+the mail twice. Anymail is optional, so its modules are looked up in ``sys.modules``.
+"""
 
 import sys
 from http import HTTPStatus

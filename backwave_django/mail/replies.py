@@ -66,9 +66,10 @@ def mask_addresses_in_errors(recipients: Collection[object]) -> Iterator[None]:
 class DeliveryStatuses:
     """The mail server's last reply for each recipient, across all attempts of a mail's job.
 
-    They are not checkpoints: a mail that was sent stays sent, even if its attempt has lost the
-    lease, or the job is requeued from the beginning. Addresses and replies appear only in the job's
-    output, never in the log of the process.
+    A retry reads them, so that nobody gets the mail twice. They are stored beside the job, through
+    ``store.inputs``, and not as ordinary checkpoints. A mail that was sent must stay sent, even if
+    its attempt has lost the lease, or the job is requeued from the beginning. Addresses and replies
+    appear only in the job's output, never in the log of the process.
     """
 
     def __init__(self, ctx: JobContext) -> None:

@@ -5,7 +5,12 @@ from django.utils.translation import gettext_lazy as _
 
 
 class AttemptCount(models.Model):
-    """A count of similar attempts in one period. See ``core.lifecycle.attempt_counts``."""
+    """The ``number`` of similar attempts that ended in the 5 minutes that begin at ``period``.
+
+    ``kind`` is their outcome. ``wait_step`` and ``run_step`` are the histogram buckets of how long
+    they waited and ran, and the ``..._seconds`` are the sums of those times. The rows whose period
+    is ``ALL_TIME`` hold running totals; see ``core.lifecycle.attempt_counts``.
+    """
 
     id = models.BigAutoField(primary_key=True)
     period = models.DateTimeField()

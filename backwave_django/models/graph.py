@@ -13,8 +13,8 @@ class Dependency(PartiallyIndexedModel):
     starts that child. So do the edges of a parent that was deleted by hand, until the next sweep.
 
     ``kind`` is NULL for ``after=``. It is ``line`` for the next job of a unique key, and ``gather``
-    for a job that waits in ``ctx.gather()``. An ``inherited`` edge keeps the order around a step
-    that was a duplicate; ``ctx.parents`` leaves it out.
+    for a job that waits in ``ctx.gather()``. If a step is not stored because it is a duplicate, its
+    children get ``inherited`` edges to its parents, which ``ctx.parents`` leaves out.
     """
 
     id = models.BigAutoField(primary_key=True)

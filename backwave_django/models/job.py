@@ -84,9 +84,12 @@ class Job(PartiallyIndexedModel):
     #: Until when the purge keeps this job past its retention, because another job needs it.
     kept_until = models.DateTimeField(null=True)
     limit_key = models.CharField(_("limit key"), max_length=200, null=True)  # noqa: DJ001
-    kept_key = models.CharField(max_length=200, null=True)  # noqa: DJ001 - see ``core.limits.kept``
+    #: The limit key of which this job keeps a slot until it has finished; see ``core.limits.kept``.
+    kept_key = models.CharField(max_length=200, null=True)  # noqa: DJ001
     share = models.CharField(_("share"), max_length=200, default="", db_default="")
-    shelf = models.BigIntegerField(null=True)  # see ``core.claim.queues``
+    #: Pumps *shelve* the jobs of a backlog that limits block by writing a number here, so that
+    #: polls for new jobs need not read them again; see ``core.claim.queues``.
+    shelf = models.BigIntegerField(null=True)
     unroutable_since = models.DateTimeField(_("unroutable since"), null=True)
     cause = models.CharField(_("cause"), max_length=16, null=True)  # noqa: DJ001
     fingerprint = models.CharField(_("fingerprint"), max_length=32, null=True)  # noqa: DJ001
@@ -163,14 +166,15 @@ class Job(PartiallyIndexedModel):
                 fields=["queue", "limit_key", "priority", "due_at", "id"],
                 condition=Q(state="scheduled", limit_key__isnull=False),
             ),
-            # The previous index finds a key's jobs in any share. This one finds a subqueue's jobs.
+            # The previous index finds a key's jobs in any share. This one finds those of one share.
             models.Index(
                 name="backwave_job_claim_shares",
                 fields=["queue", "share", "limit_key", "priority", "due_at", "id"],
                 condition=Q(state="scheduled", limit_key__isnull=False),
             ),
-            # The keyed jobs by due time. ``run`` is never negative. Only statements that say so can
-            # use this index, so that no planner reads a backlog in it to find one key's jobs.
+            # The jobs with a limit key, by due time. ``run >= 0`` is always true. But only
+            # statements that repeat it can use this index, so no planner can choose to read a whole
+            # backlog in it to find one key's jobs.
             models.Index(
                 name="backwave_job_claim_due",
                 fields=["state", "queue", "priority", "due_at", "id", "share", "limit_key"],
@@ -226,7 +230,7 @@ class Job(PartiallyIndexedModel):
                 fields=["owner", "terminal_at", "id"],
                 condition=Q(owner__isnull=False),
             ),
-            # The holders of a kept limit, and the ended ones whose slots are yet to be announced.
+            # The jobs that keep a slot, and ended ones whose free slot no pump has noticed yet.
             models.Index(
                 name="backwave_job_kept",
                 fields=["state", "kept_key"],

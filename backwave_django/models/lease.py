@@ -34,14 +34,14 @@ class Lease(PartiallyIndexedModel):
     log = models.TextField(null=True)  # noqa: DJ001 - the last lines, as of the last heartbeat
     #: When the attempt last reported progress or logged a line. Earlier releases write none.
     active_at = models.DateTimeField(null=True)
-    #: For a suspect, a value of ``TrialStage``.
+    #: For a suspect of a crash, whether it is waiting for its turn or running: a ``TrialStage``.
     trial = models.CharField(max_length=16, null=True)  # noqa: DJ001
     #: The timeout of a job whose function is still running, as JSON.
     pending_timeout = models.TextField(null=True)  # noqa: DJ001 - NULL is "has not timed out"
     #: The frames of the attempt's last stack sample, and when that was taken.
     stack = models.TextField(null=True)  # noqa: DJ001 - NULL is "not sampled"
     sampled_at = models.DateTimeField(null=True)
-    #: The job whose call this one shares. Only that job's lease counts against limits.
+    #: With ``batch``, the job whose call this one shares. Only its lease counts against limits.
     leader = models.UUIDField(null=True)
 
     class Meta:

@@ -4,11 +4,14 @@ from django.db import models
 
 
 class Notice(models.Model):
-    """The state of the checks for alerts, in the row with an empty ``cause``.
+    """What the checks for alerts remember. The table has two kinds of rows.
 
-    ``seen_at`` is the time of the last check, and ``next_check_at`` elects the process for the next
-    one. ``state`` has the open incidents and the undelivered reports. Each other row is about a job
-    that the closing of an owner has cancelled by way of its parent, and is purged after a day.
+    The row with an empty ``cause`` has the state of the checks. ``seen_at`` is the time of the last
+    one, and ``next_check_at`` elects the process for the next. ``state`` has the open incidents and
+    the undelivered reports.
+
+    Each other row names, in ``cause``, a job that was cancelled because its parent's owner was
+    closed. Such a row raises an alert, and is purged after a day.
     """
 
     cause = models.CharField(primary_key=True, max_length=64)

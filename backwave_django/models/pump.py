@@ -17,6 +17,7 @@ class Pump(models.Model):
     node = models.CharField(_("node"), max_length=200)
     hostname = models.CharField(max_length=255)
     pid = models.IntegerField(_("process"))
+    #: These two identify the system in which ``pid`` is valid.
     boot_id = models.CharField(max_length=64)
     pid_namespace = models.CharField(max_length=64)
     version = models.CharField(_("version"), max_length=64)
@@ -35,7 +36,8 @@ class Pump(models.Model):
     succeeded = models.BigIntegerField(default=0)
     failed = models.BigIntegerField(default=0)
     memory_bytes = models.BigIntegerField(default=0)
-    #: The pump's calls to the store per second, and the part of its time that they take.
+    #: The pump's calls to the store per second, the fraction of its time that they take, and the
+    #: wake-up notifications that it receives per second.
     call_rate = models.FloatField(default=0, db_default=0)
     call_share = models.FloatField(default=0, db_default=0)
     hint_rate = models.FloatField(default=0, db_default=0)
@@ -45,7 +47,8 @@ class Pump(models.Model):
     stopped_at = models.DateTimeField(_("stopped"), null=True)
     #: When it recorded that it is shutting down; see ``core.lifecycle.shutdowns``.
     stopping_since = models.DateTimeField(null=True)
-    #: While it holds its shutdown lock, the name of that server, which changes with each restart.
+    #: A draining pump holds a database lock, whose loss tells other pumps that it was killed. This
+    #: names the server that has the lock. The name changes whenever that server restarts.
     shutdown_lock_server = models.CharField(max_length=300, null=True)  # noqa: DJ001
     #: On MySQL, the server that has taken all heartbeats from ``server_since`` to ``seen_at``.
     server = models.TextField(null=True)  # noqa: DJ001 - unknown on other databases

@@ -1,5 +1,6 @@
 """Operators' pauses and limits, and the state that pumps keep to enforce them.
 
+While a job type is paused, pumps *park* its due jobs: they postpone them to the end of the pause.
 A *reservation* keeps the next free slot under a limit key for jobs that might otherwise starve; see
 ``core.limits.reservations``.
 """
@@ -136,7 +137,11 @@ class LimitChange(models.Model):
 
 
 class Counter(models.Model):
-    """The last number of a series whose numbers are committed in order."""
+    """The last number of the series ``name``.
+
+    Unlike a sequence's, these numbers are committed in order, because the row stays locked until
+    then. So a pump that has seen one number has missed no lower one.
+    """
 
     name = models.CharField(max_length=32, primary_key=True)
     value = models.BigIntegerField()
@@ -152,7 +157,8 @@ class Bucket(models.Model):
     """The used part of one key's rate limit, as ``core.limits.buckets`` describes it.
 
     From ``full_at`` on, the full number of jobs that the rate allows may start immediately. A key
-    without a row has a full bucket.
+    without a row has a full bucket. The last start was at ``taken_at``, in ``queue``, and under
+    ``rate``. A strict rate counts its recent starts in ``starts``.
     """
 
     key = models.CharField(max_length=200, primary_key=True)
@@ -173,8 +179,9 @@ class Bucket(models.Model):
 class Hold(models.Model):
     """A hold on a limit key, which keeps its jobs from starting before ``until``.
 
-    ``job_id`` is the job that requested the hold. The key's last outage began at
-    ``outage_began_at``, and the last hold for it ends at ``outage_until``.
+    ``job_id`` is the job that requested the hold. An *outage* is a series of holds with
+    ``outage=True``. The last one began at ``outage_began_at``, and its latest hold ends at
+    ``outage_until``.
     """
 
     key = models.CharField(max_length=200, primary_key=True)

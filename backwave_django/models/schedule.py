@@ -59,7 +59,8 @@ class Schedule(models.Model):
     problem = models.TextField(_("problem"), default="", blank=True)
     #: The time of a missed run. The next run clears it, and so does an acknowledgement.
     missed_at = models.DateTimeField(null=True)
-    #: Empty unless code has saved the schedule at run time: see ``ScheduleRow``.
+    #: Empty unless the schedule is from ``save_schedule()``. Such schedules have the same shape if
+    #: only their times and the values of their arguments differ, so a check can read one of each.
     shape = models.CharField(max_length=16, default="", db_default="", blank=True)
     created_at = models.DateTimeField()
 

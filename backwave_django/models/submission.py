@@ -4,7 +4,9 @@ from django.db import models
 
 
 class Submission(models.Model):
-    """One form with one set of values, which acts only once; see ``admin.base.submissions``.
+    """A submitted form, stored so that it acts only once, however often a browser sends it.
+
+    A repeated request finds this row, and shows its ``result``; see ``admin.base.submissions``.
 
     ``id`` is a keyed hash of the user, the URL and the values, which may include secrets. ``token``
     names the page that showed the form. ``result`` is NULL while the action runs.

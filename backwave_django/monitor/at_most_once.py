@@ -19,7 +19,8 @@ from backwave_django.monitor.starts import count_given_back_subquery
 def started_at_most_once_jobs() -> QuerySet[Job]:
     """Return the ended jobs that have started with ``at_most_once``, for the caller to narrow."""
     # A claim sets ``at_most_once``, and only an ended job has a cause. A quarantined job was
-    # claimed, but its function was not called. Nor was that of a job that was always given back.
+    # claimed, but its function was not called. The same is true if pumps have given the job back
+    # unstarted after every claim: then ``run``, which counts claims, equals the subquery's count.
     jobs = Job.objects.using(get_config().database).filter(at_most_once=True, cause__isnull=False)
     jobs = jobs.exclude(run=Coalesce(count_given_back_subquery(), -1))
     return jobs.exclude(state=JobState.QUARANTINED.value)

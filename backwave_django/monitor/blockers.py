@@ -1,7 +1,12 @@
-"""What keeps jobs from starting, for everything that explains, reports or waits for it.
+"""Finds the *blockers* of jobs: the deadlines, pauses, windows, limits and holds in their way.
 
-A due job has no blocker exactly when a claim would start it, given a pump with a free slot and no
-reservation for another job. For the claim's side of these rules, see ``store.sql.blocking``.
+``backwave_why``, the admin, the alerts and the test harness all use this. A due job has no blocker
+exactly when a claim would start it, provided that a pump has a free slot, and that the next slot of
+its limit is not reserved for another job. The claim applies the same rules in
+``store.sql.blocking``.
+
+Under a *kept* limit, a job keeps its slot from its first start until it has finished, even while it
+waits. Such a job is a *holder*, and is not blocked by the slots that other holders keep.
 """
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
@@ -121,8 +126,9 @@ class BlockerFinder:
     ) -> Iterator[Blocker]:
         """Yield what blocks any job that has these properties.
 
-        A queue's own limit has a key too: see ``queue_and_limit_keys``. A job that needs a slot of
-        a kept limit also has its slot key: see ``keys_needed_to_start``.
+        Besides limit keys, ``keys`` may have the key of a queue's own limit, ``queue:NAME``. It may
+        also have *slot keys*, each of which says that the job is not yet a holder of a kept limit,
+        and so needs a free slot of it. ``keys_needed_to_start`` adds those to a job's limit keys.
         """
         if deadline is not None and deadline <= self._clock:
             describe = partial(_describe_missed_deadline, deadline, clock=self._clock)
@@ -171,6 +177,7 @@ class BlockerFinder:
         if view.hold is not None:
             yield Blocker(BlockerKind.HOLD, subject, view.hold.until, describe_hold)
         elif view.outage is not None and view.running:
+            # For a minute after a hold for an outage, the key's jobs run one at a time.
             yield Blocker(BlockerKind.HOLD, subject, view.outage.slow_until, describe_hold)
 
     def _describe_kept_slots(self, view: LimitView) -> str:

@@ -45,10 +45,10 @@ def load_gatherers(rows: Iterable[tuple[UUID, str, UUID | None]]) -> dict[UUID, 
 
 
 def find_mark_above(gatherer: Job | None) -> WorkflowMark | None:
-    """Return the mark of the outermost stopped workflow that a gatherer works for, at any depth.
+    """Return the outermost cancelled or restarted workflow above a gatherer, or ``None``.
 
-    A gatherer may itself be in a workflow, which may have a gatherer too. A workflow has a mark if
-    it was cancelled or restarted; see ``core.lifecycle.workflow_marks``.
+    A gatherer may itself be in a workflow, which may have a gatherer too, so this walks upwards.
+    The result, a *mark*, has that workflow's ID, and the ID of its copy if it was restarted.
     """
     outermost = None
     seen = set()

@@ -1,6 +1,8 @@
-"""Explains why the jobs of a type may run in separate processes; see ``core.lifecycle.crashes``.
+"""Explains to operators why the jobs of a type may be running in separate processes.
 
-Each pump decides that for itself, and stores nothing. So this goes by the failures that lead to it.
+After a job crashes or ignores its timeout, its pump runs that job type in separate processes for an
+hour; see ``core.lifecycle.crashes``. Each pump decides this for itself, and stores nothing. So this
+module can only infer it from the type's recent crashes and timeouts.
 """
 
 from collections.abc import Iterator

@@ -4,6 +4,11 @@ Each limit comes with its source and its current usage.
 
 A rate limit is a *bucket* of *tokens* that refills over time, and each start spends a token. A key
 is in *debt* if its jobs have spent more tokens than the rate has provided.
+
+Under a *kept* limit, a job keeps its slot from its first start until it has finished, even while it
+waits. Such a job is a *holder*. An *outage* is a series of holds that jobs have requested with
+``outage=True``. After each of them, the key is *reopening*: for a minute (``SLOW_START``), its jobs
+run one at a time.
 """
 
 from collections.abc import Iterator, Sequence
@@ -64,7 +69,8 @@ class LimitView(NamedTuple):
     """The effective limit of one key, its declared limit, and its usage.
 
     ``next_start`` is ``None`` unless the rate is used up. ``last_hold`` is the key's latest hold,
-    even if it has ended.
+    even if it has ended. ``may_be_reserved`` means that a claim has recently reserved the key's
+    next slot, for jobs that would otherwise starve.
     """
 
     key: str
@@ -129,6 +135,7 @@ class LimitView(NamedTuple):
 def read_limit_views(keys: Sequence[str], *, clock: datetime) -> dict[str, LimitView]:
     """Return the limit of each of ``keys``. ``clock`` is the database's time."""
     declared = declared_limits().limits
+    # A kept limit counts its holders under a second key, as if they were that key's running jobs.
     slot_keys = [slot_key(key) for key in keys if declared.is_kept(key)]
     usage = LimitUsage(default_store(), [*keys, *slot_keys])
     reserved = usage.list_reserved_keys(now=clock)
@@ -203,6 +210,7 @@ def list_known_limits(prefix: str = "", *, clock: datetime) -> Sequence[LimitVie
         for key, view in views.items()
         if view.number == 0 and (is_pattern(key) or key == prefix)
     }
+    # A key that a limit of 0 stops has no running jobs, so look for it among the waiting ones.
     if stopped_keys := find_waiting_keys(stopped_prefixes, count=MAX_SHOWN):
         keys.update(stopped_keys)
         views |= read_limit_views(stopped_keys, clock=clock)
@@ -212,6 +220,7 @@ def list_known_limits(prefix: str = "", *, clock: datetime) -> Sequence[LimitVie
         if view.is_held_or_reopening or (is_of_interest and view.is_limited):
             shown.append(view)
     if len(shown) > MAX_SHOWN:
+        # Some will be cut off, so move the keys that let no job start to the front.
         shown.sort(
             key=lambda view: not (view.number == 0 or view.next_start or view.are_all_slots_kept)
         )

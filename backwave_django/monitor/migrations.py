@@ -8,7 +8,8 @@ from django.db.migrations.loader import MigrationLoader
 from django.db.migrations.recorder import MigrationRecorder
 
 _APP_LABEL = "backwave"
-#: A project's data migration may read jobs before these columns exist.
+#: The columns of ``Job`` that recent migrations have added. A project's data migration may read
+#: jobs before these columns exist, so the queries that it can reach defer them.
 RECENT_JOB_COLUMNS = ("owner", "exemption", "kept_key", "batch_key", "batch_items")
 
 

@@ -1,7 +1,7 @@
 """Queries for the test harness: the waiting jobs, and the next time at which anything is due.
 
-Those that a harness runs at each virtual instant are plain SQL, because the ORM would take longer
-than the database.
+The harness moves its virtual clock from one such time to the next. The queries that it runs at each
+of them are plain SQL, because the ORM would take longer than the database.
 """
 
 from collections.abc import Collection, Iterator
@@ -60,7 +60,7 @@ _SELECT_KINDS_OF_DUE_JOBS: Final = Statement(
     " WHERE state = 'scheduled' AND due_at <= %(now)s",
     _JobKindRow,
 )
-# This leaves out the schedules from save_schedule(), of which there may be very many.
+# Only schedules from save_schedule() have a ``shape``. There may be very many, so this skips them.
 _SELECT_QUEUES_IN_USE: Final = Statement(
     """
 SELECT DISTINCT queue, {false} AS is_of_schedule FROM {job} WHERE state = 'scheduled'

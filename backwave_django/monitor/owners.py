@@ -1,4 +1,9 @@
-"""The status of owners, and what holds up their erasure."""
+"""The status of owners, and what holds up their erasure.
+
+*Closing* an owner stops its work, and *erasing* it also deletes that work. Pumps do this in the
+background, and store any *obstacle* that they meet in the owner's ``ClosedOwner`` row. A job with
+an ``exemption``, such as one with ``even_if_closed=True``, runs although its owner is closed.
+"""
 
 from collections.abc import Iterator
 from typing import Final
@@ -88,7 +93,7 @@ def read_owner_status(name: str) -> OwnerStatus:
         return OwnerStatus(owner=name, state="open")
     if row.erase_at is None:
         return OwnerStatus(owner=name, state="closed", closed_at=row.closed_at)
-    # Jobs that have come since the erasure stay until the next daily visit.
+    # Jobs that were enqueued after the erasure stay until pumps look again, which they do daily.
     is_erased = (
         row.erased_at is not None and not Job.objects.using(using).filter(owner=name).exists()
     )
@@ -137,7 +142,7 @@ def _describe_retained_job(row: ClosedOwner) -> str:
 def explain_closed_owner(job: Job) -> Iterator[Reason]:
     """Yield a reason if the job cannot run, because its owner is closed."""
     if job.get_deferred_fields().issuperset(RECENT_JOB_COLUMNS):
-        return
+        return  # The job was read for a data migration, in which ``owner`` may not exist yet.
     if job.owner is None or job.exemption is not None:
         return
     if not ClosedOwner.objects.using(get_config().database).filter(pk=job.owner).exists():

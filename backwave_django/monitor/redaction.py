@@ -41,7 +41,11 @@ MAX_ITEMS: Final = 50
 
 
 class _Unmasked(Struct):
-    """A value that is masked only when an encoder reaches it, because pages show just the start."""
+    """A value whose secrets are masked only when the JSON encoder reaches it.
+
+    Pages show just the start of a large value, so masking all of it would be wasted. The encoder's
+    ``default`` hook calls ``mask``, which masks one level, and wraps the items below it again.
+    """
 
     value: object
     mask_string: Callable[[str], str] = mask_text

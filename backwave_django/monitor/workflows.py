@@ -1,4 +1,9 @@
-"""The current state of workflows: their status, their jobs, and the graph of these jobs."""
+"""The current state of workflows: their status, their jobs, and the graph of these jobs.
+
+A workflow that was cancelled or restarted has a *mark*, which keeps requeues from running its jobs.
+The parts of a ``ctx.gather`` form a workflow too, and the job that waits for them is its
+*gatherer*.
+"""
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Set
@@ -108,7 +113,8 @@ def count_workflow_jobs_by_state(
 def build_workflow_status_condition(status: WorkflowStatus) -> Q:
     """Return the condition for the workflows whose ``workflow_status_label`` has this status.
 
-    An incomplete workflow counts as cancelled.
+    The label "incomplete", for a workflow of which only some jobs were cancelled, counts as
+    cancelled.
     """
 
     def has_job(states: Iterable[JobState]) -> Q:
@@ -119,6 +125,7 @@ def build_workflow_status_condition(status: WorkflowStatus) -> Q:
         return Q(IsNull(Subquery(first), rhs=False))
 
     def has_or_had_job(states: Set[JobState]) -> Q:
+        # ``deleted_state`` is the worst state among the workflow's deleted jobs.
         return has_job(states) | Q(deleted_state__in=sorted(map(str, states)))
 
     is_unfinished = has_job(set(JobState) - TERMINAL_JOB_STATES)
@@ -253,6 +260,7 @@ def read_cancelled_step_names(record: WorkflowRecord, *, count: int) -> list[str
     jobs = Job.objects.using(get_config().database).alias(state_name=Lower("state"))
     cancelled = jobs.filter(workflow=record.id, state_name=JobState.CANCELLED.value)
     if record.cancelled_at is not None:
+        # A retry does not bring back a job that somebody had cancelled before the whole workflow.
         is_cancelled_alone = Q(terminal_at__lt=record.cancelled_at) & ~Q(cause=Cause.PARENT.value)
         cancelled = cancelled.exclude(is_cancelled_alone)
     rows = cancelled.exclude(cause=Cause.SUPERSEDED.value).order_by("id")[:count]

@@ -175,7 +175,11 @@ def run_in_write_transaction[T](function: Callable[..., T], *args: Any, **kwargs
 def warn_code_of_leftovers(
     answer: ActionAnswer | WorkflowAnswer, *, subject: str, actor: Actor
 ) -> None:
-    """Log the parts and events that an action has left, unless a person is shown its result."""
+    """Warn of the parts, gathering jobs and received events that an action has left as they were.
+
+    The admin and the commands show these to the operator. Code may ignore the result, so it gets a
+    line in the log instead.
+    """
     if actor.source not in {"code", "trial"}:
         return
     if answer.parts_left:

@@ -1,4 +1,8 @@
-"""The transactions of an action on many jobs, and its summary entry in the audit log."""
+"""The transactions of an action on many jobs, and its summary entry in the audit log.
+
+``bulk`` splits the jobs into batches. A ``BatchAction`` is a function that takes the IDs of one
+batch, and returns a result, or *answer*, for each job.
+"""
 
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
@@ -21,7 +25,8 @@ type BatchAction = Callable[..., tuple[ActionAnswer, ...]]
 class SideEffects(Struct):
     """The results for jobs that an action has changed along with others.
 
-    These jobs may be selected too, and must then not be changed twice.
+    For example, a requeue includes a job's dependents. If a later batch has one of those too, it
+    must get this result, and not be changed twice.
     """
 
     parts: dict[UUID, ActionAnswer] = field(default_factory=dict)

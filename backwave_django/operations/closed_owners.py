@@ -1,8 +1,9 @@
 """Keeps operator actions from starting the work of closed owners.
 
-A pump would cancel such a job, so the action would report a success that never comes, and a dead
-letter would lose its failure. These checks take no lock: if an owner is closed at the same moment,
-its jobs are cancelled like any others.
+Pumps cancel the jobs of a closed owner, except those with an ``exemption``, such as
+``even_if_closed=True``. So a requeue would report success for a job that never runs, and would turn
+a dead letter into a cancelled job without its failure. These checks take no lock: if an owner is
+closed at the same moment, its jobs are cancelled like any others.
 """
 
 from collections.abc import Iterable, Sequence

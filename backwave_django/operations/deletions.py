@@ -1,4 +1,8 @@
-"""Cancels the unfinished jobs of a deletion, and says in its results what that has caused."""
+"""The first step of ``operations.delete(unfinished=True)``: cancel the jobs that are unfinished.
+
+Only finished jobs can be deleted. So ``delete`` calls ``cancel_unfinished``, deletes what it can,
+and then combines each job's two results with ``merge_answers``.
+"""
 
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import replace
@@ -31,7 +35,8 @@ def cancel_unfinished(
     rows = jobs.values_list("pk", "state")
     states = dict(row for batch in iter_batches(job_ids) for row in rows.filter(pk__in=batch))
     unfinished = [job for state in _CANCEL_ORDER for job in sorted(states) if states[job] == state]
-    # Locking is much quicker than cancelling, during which the later jobs would start.
+    # While the first jobs are being cancelled, a pump could claim the later ones. So lock all the
+    # scheduled jobs first, which is much quicker than cancelling them.
     lockable = jobs.select_for_update().exclude(state=JobState.LEASED.value).order_by("pk")
     for batch in iter_batches(job for job in unfinished if states[job] == JobState.SCHEDULED):
         # This query only takes the locks.

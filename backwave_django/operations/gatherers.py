@@ -1,7 +1,8 @@
-"""Extends the requeue of parts to the jobs that have died of them, or reports those jobs.
+"""Extends the requeue of failed parts to the jobs that failed because of them, or reports those.
 
-Such a *gatherer* was dead-lettered with ``PartFailed``; see ``monitor.jobs.gatherers``. It is
-requeued only if the operator asks for that, because its cleanup may have run already.
+A *gatherer* is a job that waits for its parts with ``ctx.gather``. It has *died of* a part if it
+was dead-lettered with ``PartFailed``. Requeuing that part requeues the gatherer only if the
+operator asks for that, because the gatherer's cleanup may have run already.
 """
 
 from collections.abc import Callable, Iterable, Sequence

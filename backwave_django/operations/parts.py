@@ -63,7 +63,7 @@ def _select_current_parts(parts: Sequence[Part]) -> list[Part]:
     current = monitor.read_current_part_ids({part.gatherer for part in parts})
     gatherers = {part.root for part in parts}
     selected = []
-    for part in parts:
+    for part in parts:  # Each part comes after its gatherer.
         if (
             part.gatherer in gatherers
             and part.id.hex in current
@@ -119,7 +119,8 @@ class ActionWithParts(Struct):
 
     def _change(self, batch: Sequence[UUID], **options: Any) -> list[ActionAnswer]:
         answers = self.apply_action(batch, **options)
-        # Parts can be included afterwards, but must not be requeued for a job that stays ended.
+        # Include the parts even of a job that this action has not changed, so that an operator can
+        # repeat it with ``with_parts``. But do not requeue the parts of a job that stays ended.
         roots = [
             answer.job_id
             for answer in answers
@@ -137,7 +138,8 @@ class ActionWithParts(Struct):
         ]
 
     def _delete(self, batch: Sequence[UUID], **options: Any) -> list[ActionAnswer]:
-        grouped = group_parts("delete", batch)  # The links to the parts go with the job.
+        # Find the parts first, because deleting a job also deletes its links to them.
+        grouped = group_parts("delete", batch)
         if not self.with_parts:
             answers = self.apply_action(batch, **options)
             deleted = {answer.job_id for answer in answers if answer.result.changed}
@@ -213,7 +215,7 @@ def _to_ids(
 
 
 class GatherersSummary(Struct):
-    """What a requeue of many jobs has done to the jobs that died of them."""
+    """What a requeue of many parts has done to the gatherers that had failed because of them."""
 
     requeued: set[UUID] = field(default_factory=set)
     _left: set[UUID] = field(default_factory=set)

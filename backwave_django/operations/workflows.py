@@ -1,4 +1,9 @@
-"""Operator actions on workflows."""
+"""Operator actions on workflows: cancel, retry and restart.
+
+Cancelling or restarting a workflow *marks* it, so that requeues skip its jobs. A retry lifts the
+mark of a cancellation. The parts that a job gathers with ``ctx.gather`` form a workflow of their
+own, so these actions also mark those workflows, or lift their marks.
+"""
 
 from collections.abc import Callable, Iterable
 from dataclasses import replace
@@ -68,7 +73,7 @@ def cancel_workflow(
         detail = f"jobs outside the workflow that are cancelled with it: {dependents:,}"
         answer = replace(answer, detail=detail)
     if with_parts or answer.result.changed:
-        # A part that goes on may fail later, and no requeue must then run it again.
+        # A part that keeps running may fail later, and no requeue must then run it again.
         parts = store.find_parts(member_ids)
         unsuccessful = [part for part in parts if part.state is not JobState.SUCCEEDED]
         store.mark_workflows_of_parts(unsuccessful, now=now)
@@ -184,6 +189,7 @@ def _start_unless_stopped(
 
 def find_refusal_to_start(action: str, workflow_id: UUID) -> str:
     """Return what outside a workflow forbids its ``retry`` or ``restart``, or an empty string."""
+    # If these jobs are the parts of a job, that job's own workflow may have been stopped.
     if mark := find_mark_above(read_gatherers([workflow_id]).get(workflow_id)):
         return mark.refusal_for_parts
     to_run = [

@@ -1,4 +1,8 @@
-"""The error events of failed jobs."""
+"""The error events that Backwave sends to Sentry for failed jobs.
+
+A failure is *final* if the job will not be retried. Only those are sent, unless ``REPORT_RETRIES``
+is set. Celery's tasks are left to Sentry's own integration.
+"""
 
 import re
 from functools import cache

@@ -23,8 +23,6 @@ _SCHEMA_URL: Final = "https://opentelemetry.io/schemas/1.45.0"
 _TRACEPARENT_HEADER: Final = "traceparent"
 _QUEUE_ATTRIBUTE: Final = "messaging.destination.name"
 
-# OpenTelemetry is imported inside functions: it is optional, and takes a while to load.
-
 
 def get_tracer() -> Tracer | None:
     """Return the tracer, or ``None`` if this process has not set up OpenTelemetry."""

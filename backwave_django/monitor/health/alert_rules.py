@@ -1,6 +1,8 @@
 """The order, severity and audience of each alert code, in one table.
 
-An alert is *severe* if it fails the health check, and *mild* otherwise.
+An alert is *severe* if it fails the health check, and *mild* otherwise. Its ``about`` names its
+subject as a kind and a key, such as ``("queue", "mail")``. For the kind ``jobs``, the key is a
+query string with the filters that select those jobs.
 """
 
 from collections import Counter

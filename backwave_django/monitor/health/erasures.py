@@ -1,4 +1,8 @@
-"""The alert about erasures of owners that cannot finish."""
+"""The alert about erasures that cannot finish.
+
+Workers *erase* an owner by deleting its work. An *obstacle*, such as an unfinished job or a foreign
+key of the project, can hold that up until an operator steps in.
+"""
 
 from collections.abc import Iterator
 from datetime import datetime

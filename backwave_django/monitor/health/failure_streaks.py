@@ -1,7 +1,8 @@
 """The job types whose attempts keep going wrong without a success.
 
-The evidence is the counts of attempts, because successful jobs may be deleted at once. They are
-kept by periods of 5 minutes, so the length of a streak is known only to within half of that.
+Such a run of failed attempts is a *streak*, and a long one raises the ``no_success`` alert. Streaks
+are read from the ``AttemptCount`` table, because successful jobs may be deleted at once. That table
+counts by periods of 5 minutes, so the length of a streak is known only to within half of that.
 
 A *failure* is a job type together with a fingerprint. An operator *silences* it by acknowledging
 it, which lasts until the type's next success.
@@ -140,10 +141,12 @@ def no_success_alerts(
 
 def _do_retries_keep_failing(streak: FailureStreak, clock: datetime) -> bool:
     """Return whether several jobs are being retried, and have been failing for long enough."""
-    # The attempts of old dead letters do not show how long the other jobs have been failing.
+    # The attempts of old dead letters do not show how long the other jobs have been failing. So
+    # count only the periods after the last dead letter, or those that are recent anyway.
     dead_at = max(filter(None, (row.last_dead_at for row in streak.failures)), default=ALL_TIME)
     since = min(dead_at, clock - _MIN_DURATION - 2 * COUNT_PERIOD)
-    # A release after the last failure is an ordinary deploy. Repeated ones count as failures.
+    # The streak's periods include those in which a pump only released a job. After the last
+    # failure, that is an ordinary deploy, so stop there. Repeated releases count as failures.
     failed_at = max((row.last_at for row in streak.failures), default=clock)
     periods = [period for period in streak.periods if since < period <= failed_at]
     return (

@@ -1,6 +1,9 @@
 """The incident that each alert belongs to, and the incidents that may cause it.
 
-``core.incidents`` decides from this when people are notified.
+An incident is named by a string, such as "workers default" or "stalled mail", and all alerts with
+that name are reported together. A ``Problem`` is an alert with this classification.
+``core.incidents`` decides from it when people are notified. For example, it does not report an
+incident while a severe one among its ``causes`` is open.
 """
 
 from collections.abc import Collection, Mapping
@@ -51,7 +54,11 @@ def find_problems(*, clock: datetime) -> Findings:
 
 
 class _Membership(NamedTuple):
-    """The incident that an alert belongs to, with the fields of its ``Problem``."""
+    """The incident that an alert belongs to.
+
+    ``subject`` tells the members of an incident apart, and people are told of each new member.
+    ``happened_at`` is set for an event, such as a dead letter, so that a later one is reported too.
+    """
 
     incident: str
     subject: str = ""
@@ -85,7 +92,7 @@ class _AlertClassifier:
         group = self._find_group(alert)
         workers = f"workers {group}"
         match alert.code:
-            case "dying":  # It is news if such workers are no longer restarted.
+            case "dying":  # With its own subject, a later "gone" is still reported as a new member.
                 return _Membership(workers, subject=alert.code, causes=_DATABASE_REFUSES_PUMPS)
             case "gone" | "halted" | "stopped":
                 return _Membership(workers, causes=_DATABASE_REFUSES_PUMPS)

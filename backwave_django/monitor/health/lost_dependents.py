@@ -1,7 +1,8 @@
-"""The alert about jobs that a closing has cancelled, although it was not meant to stop them.
+"""The alert about jobs that were cancelled as a side effect of closing an owner.
 
-Such a *lost dependent* needed the success of a parent whose owner is closed.
-``store.endings.lost_dependents`` leaves a ``Notice`` for each one.
+Closing an owner cancels its jobs, and with them any job that needs their success. If that job was
+not meant to stop with the owner, it is a *lost dependent*. ``store.endings.lost_dependents`` leaves
+a ``Notice`` row for each one, whose ``cause`` is a prefix followed by the job's ID.
 """
 
 from collections import Counter

@@ -27,10 +27,10 @@ _MAX_RUNNING_JOBS_READ: Final = 20_000
 
 
 class RunningJob(NamedTuple):
-    """A running job, or the leader of a call, with the times of its last signs of progress.
+    """A running job, with the times of its last signs of progress.
 
     ``active_at`` is when it last reported progress or logged a line. ``saved_at`` is when it last
-    saved a checkpoint.
+    saved a checkpoint. Of the jobs that share a batch call, only the first, its leader, is read.
     """
 
     job_id: UUID
@@ -47,7 +47,7 @@ class RunningJob(NamedTuple):
 
     @property
     def has_begun(self) -> bool:
-        """Whether the job does more than occupy its slot, as a suspect does until its trial."""
+        """False for a suspect of a crash that has a slot, but still waits for its turn to run."""
         return self.trial != TrialStage.WAITING
 
     @property
@@ -118,6 +118,7 @@ class RunningJobReader:
         )
 
     def _has_no_recent_progress(self, job: RunningJob) -> bool:
+        """Return whether a job has long been silent, and no timeout is going to end it."""
         silent_for = self._clock - job.last_progress_at
         if silent_for <= DEFAULT_STALL_THRESHOLD:
             return False

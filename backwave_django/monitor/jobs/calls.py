@@ -1,7 +1,8 @@
-"""The calls that jobs have shared; see ``core.lifecycle.batches``.
+"""Finds the jobs that have shared one call of a job function with the ``batch`` option.
 
-A call is named by its leader and that job's run. Its other jobs are in the leader's outcome, or
-while it runs, in the leases that point to the leader.
+The job that was claimed first is the call's *leader*, and the others are its *followers*. A call is
+named by the leader's ID and ``run``. While it runs, the followers' leases point to the leader.
+Afterwards, the leader's outcome lists their IDs.
 """
 
 from collections.abc import Sequence

@@ -1,6 +1,9 @@
 """The steps, waits and positions that a job has saved, for display.
 
-``core.lifecycle.checkpoints`` defines the kinds of checkpoints.
+Each is a ``Checkpoint`` row, and the prefix of its name gives its kind. A ``WaitKind`` is a sleep,
+a wait for an event or a ``ctx.gather``. A ``ValueKind`` holds a value, such as a step's result. A
+``ReplayMarker`` is Backwave's own note for a replay. The only marker that is shown is ``RAISED``,
+the exception of a step, whose value is ``CLEARED_EXCEPTION`` if the step is to run again.
 """
 
 import json
@@ -153,7 +156,8 @@ def read_steps_skipped_on_cancel(job_ids: Iterable[UUID]) -> dict[UUID, list[str
 
     An example is a step in a ``finally`` block.
     """
-    # While a job is running, its last wait is all that is known of it.
+    # A job saves these names when it pauses at a wait, so only those of its last run count. If the
+    # job is running again, use those of the run before.
     is_last = Q(run=F("job__run")) | Q(job__state=JobState.LEASED, run=F("job__run") - 1)
     rows = checkpoint_queryset().filter(is_last, job_id__in=job_ids, name=SKIPPED_STEPS_CHECKPOINT)
     return {job_id: json.loads(value) for job_id, value in rows.values_list("job_id", "value")}

@@ -1,7 +1,8 @@
 """Recognizes the jobs that the closing of their owner has cancelled.
 
 Their stored cause is ``operator``, and they have no entry of their own in the audit log. The
-owner's entries tell whether it was closed when they ended, even if it has been reopened since.
+owner's entries tell whether it was closed when they ended, even if it has been reopened since. A
+closing does not cancel a job with an ``exemption``, such as one with ``even_if_closed=True``.
 """
 
 from collections import defaultdict
@@ -31,7 +32,7 @@ def find_closings(jobs: Iterable[Job]) -> dict[UUID, Closing]:
     owned = [
         job
         for job in jobs
-        # In a data migration, the column may not exist yet; see ``RECENT_JOB_COLUMNS``.
+        # ``owner`` is deferred when a project's data migration reads jobs, as it may not exist yet.
         if job.cause == Cause.OPERATOR and "owner" not in job.get_deferred_fields()
         if job.owner is not None and job.exemption is None
     ]

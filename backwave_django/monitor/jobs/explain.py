@@ -4,7 +4,10 @@ The first reason that blocks is the decisive one. The others are listed too, so 
 fix them all together. A job that nothing blocks has one reason, which says what happens next.
 
 An *edge* is a row of the ``Dependency`` table. Its kind is "line" if the parent is the job ahead in
-a line, and "gather" if the parent is one of the child's parts.
+a line, and "gather" if the parent is one of the child's parts. A workflow has a *mark* if it was
+cancelled or restarted. A ``Closing`` says when an owner was closed, and by whom.
+
+Start with ``iter_job_state_reasons``, which chooses the ``_explain_...`` functions by the state.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -213,7 +216,8 @@ def _read_job_to_explain(job_id: UUID) -> Job | None:
         # This check is slow, and a website's role may not be allowed to read the migrations.
         if not find_unapplied(connection()):
             raise
-    return jobs.defer(*RECENT_JOB_COLUMNS).first()  # A project's data migration is asking.
+    # The caller is probably a project's data migration, which runs before the newest columns exist.
+    return jobs.defer(*RECENT_JOB_COLUMNS).first()
 
 
 def blocking_reasons(job_ids: Sequence[UUID], *, pauses: bool) -> list[str]:
@@ -395,7 +399,8 @@ def _read_last_lost_attempt(job: Job) -> Outcome | None:
 def _explain_scheduled(job: Job, clock: datetime, context: JobStartConditions) -> Iterator[Reason]:
     own = list(context.blockers.find(deadline=job.deadline, wire_name=job.wire_name))
     yield from _explain_blockers(own)
-    # The pause of a type postpones its jobs to the end of the pause.
+    # The pause of a type postpones its jobs to the end of the pause, or to ``UNTIL_RESUMED`` if it
+    # has no end. Such a due time is not a reason of its own.
     pause_ends = [each.ends_at for each in own if each.kind is BlockerKind.PAUSED]
     if not pause_ends and job.due_at == UNTIL_RESUMED:
         text = _("The job's type has been resumed. A pump is about to make the job due again.")
@@ -465,7 +470,7 @@ def _describe_not_due(job: Job, clock: datetime) -> str:
 
 
 def _get_batch_key(job: Job) -> str | None:
-    # See ``RECENT_JOB_COLUMNS``.
+    # The column is deferred when a project's data migration reads jobs, as it may not exist yet.
     return None if "batch_key" in job.get_deferred_fields() else job.batch_key
 
 

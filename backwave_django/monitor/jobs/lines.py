@@ -1,4 +1,8 @@
-"""Lines of jobs with one unique key: who is first, who waits, and whom a failure has stopped."""
+"""Lines of jobs with one unique key: who is first, who waits, and whom a failure has stopped.
+
+A line is a linked list. Each waiting job has a ``Dependency`` row of the kind "line", whose parent
+is the job directly ahead of it.
+"""
 
 from collections.abc import Iterable
 from typing import Final, NamedTuple

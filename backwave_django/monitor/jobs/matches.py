@@ -36,8 +36,9 @@ def count_matching_jobs_by_tab(
 ) -> dict[str, CappedCount]:
     """Count the ``jobs`` that meet ``conditions`` and ``named``, by state and by timing.
 
-    The state and the timing in ``conditions`` are ignored. It must not have a text search or
-    a message filter, which only Python can decide. This takes one or two statements.
+    ``named`` is a further condition, such as the job types that a search term names. The state and
+    the timing in ``conditions`` are ignored. ``conditions`` must not have a text search or a
+    message filter, which only Python can decide. This takes one or two statements.
     """
     assert conditions.search_filter() is None
     texts = {name: text for name, text in conditions.texts.items() if name not in {STATE, TIMING}}
@@ -81,7 +82,8 @@ def _tab_name_expression(matches: Q, tab: Case | F) -> Case | F:
 
 def _in_index_order(rows: QuerySet[Any], segment: Segment) -> QuerySet[Any]:
     order = segment.order_by_columns(backwards=False)
-    # Filters may keep any column constant, except the time at which a job ended.
+    # MySQL sorts if the order names columns that a filter keeps constant, so ``order_by_index``
+    # drops them there. Filters may keep any column constant, except the time at which a job ended.
     constant = 0 if "terminal_at" in segment.columns else len(order)
     return order_by_index(rows.filter(segment.condition), order, constant=constant)
 

@@ -1,4 +1,8 @@
-"""The sleeps, events and gathers at which jobs have paused."""
+"""The sleeps, events and gathers at which jobs have paused.
+
+A job that pauses saves what it is waiting for in ``Checkpoint`` rows, with the number of its
+``run``. Those waits are *open* until the job runs again.
+"""
 
 import json
 from collections.abc import Sequence

@@ -1,9 +1,9 @@
 """Reads the overall progress of jobs; ``core.lifecycle.progress`` has the rules.
 
-Pages poll this, so it takes at most five queries for any number of jobs: the jobs, the superseded
-ones among them, their gathers at all depths, the parts of these, and the arguments with which the
-message is masked. A job is read together with its lease, because an attempt's end moves its
-progress from one to the other.
+Progress bars poll this, so it takes at most five queries for any number of jobs: the jobs, the
+superseded ones among them, their gathers at all depths, the parts of those gathers, and the
+arguments with which the message is masked. A job is read together with its lease, because the end
+of an attempt moves the progress from the lease to the job.
 
 A *gather* is a call of ``ctx.gather``. A job is *superseded* if a newer job with its unique key has
 taken its place. A *report* is what a job last passed to ``ctx.progress``.
@@ -86,8 +86,8 @@ _SELECT_STEPS: Final = Statement(
 _GATHER_PREFIX: Final = WaitKind.GATHER.prefix
 #: Unlike LIKE, this keeps planners away from the index of names, which has all jobs' gathers.
 _IS_GATHER_SQL: Final = f"SUBSTR(c.name, 1, {len(_GATHER_PREFIX)}) = %(prefix)s"
-# A step is partly done only by its own report or through its parts. IS TRUE keeps the planner off
-# the indexes of states.
+# The jobs of a workflow that may be partly done: they have started, and are running, have reported
+# progress or have gathered parts. IS TRUE keeps the planner off the indexes of states.
 _SELECT_STEPS_UNDER_WAY: Final = Statement(
     fill_sql(
         _JOBS_SQL,
@@ -153,6 +153,7 @@ def summarize_workflow(workflow_id: UUID) -> ProgressSummary:
     rows = _read_visible_jobs(_SELECT_STEPS, workflow=workflow_id)
     if rows and all(row.state in TERMINAL_JOB_STATES for row in rows):
         workflows = Workflow.objects.using(get_config().database).filter(pk=workflow_id)
+        # If jobs that did not succeed have been deleted, count one missing job in the worst state.
         if state := workflows.values_list("deleted_state", flat=True).first():
             return _summarize(rows, missing=[workflow_id], missing_state=JobState(state))
     return _summarize(rows)

@@ -75,9 +75,9 @@ def read_history(
 ) -> JobHistory | None:
     """Return the job with its attempts, or ``None`` if it does not exist.
 
-    ``using`` is the alias of another database connection to read from. With ``masked``, the errors
-    lose the job's secrets. They always do for another running job, because nothing would recognize
-    these secrets where that job quotes them.
+    ``using`` is the alias of another database connection to read from. With ``masked``, the job's
+    secrets are masked in its errors. That always happens if the caller is another job: it may quote
+    these errors in its own, which are masked only for its own secrets.
     """
     return next(iter(read_histories([job_id], using=using, masked=masked)), None)
 

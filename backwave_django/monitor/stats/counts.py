@@ -1,6 +1,9 @@
 """Counts of jobs, up to a limit.
 
 Each count walks one index and stops at ``COUNT_LIMIT``, so that it costs the same on any table.
+
+A scheduled job is either *due* or *later*. While a job type is paused, pumps *park* its due jobs:
+they postpone them to the end of the pause, and note the real due time in the ``ParkedJob`` table.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -143,7 +146,9 @@ def _count_later_jobs_of_paused_types_sql() -> str:
 def _build_queue_counts_query(
     due_condition: str, *, paused_count: str = "0"
 ) -> Statement[_QueueCountsRow]:
+    """Build the statement that returns a ``_QueueCountsRow`` for each of the ``queues``."""
     unkeyed, keyed = _select_queue_jobs_sql(due_condition, columns="id, due_at")
+    # A lease with a ``leader`` shares another job's batch call, and takes no slot.
     leases = "SELECT id FROM {lease} WHERE queue = {queue_name} AND leader IS NULL"
     waiting_leases = f"{leases} AND trial = '{TrialStage.WAITING}'"
     select = f"""
