@@ -1,6 +1,7 @@
-"""Converts messages to storable fields and back.
+"""Converts an ``EmailMessage`` to fields that a job can store, and back.
 
-API backends need the fields, not MIME.
+The job stores the fields, and not the rendered MIME message, because backends for a provider's API,
+such as Anymail's, need them.
 """
 
 import email
@@ -211,8 +212,8 @@ def _serialize_extra_attributes(message: EmailMessage) -> dict[str, Any]:
     """
     extra: dict[str, object] = {}
     unstorable = []
-    # Anymail marks an attribute without a value as UNSET. Without Anymail, any unique object does.
-    unset = getattr(sys.modules.get("anymail.utils"), "UNSET", extra)
+    # Anymail marks an attribute without a value as UNSET. Without Anymail, any sentinel will do.
+    unset = getattr(sys.modules.get("anymail.utils"), "UNSET", object())
     for name in sorted(set(dir(message)) - _STANDARD_ATTRIBUTES - _TRANSIENT_ATTRIBUTES):
         static = getattr_static(message, name, None)
         is_known = name in _DJANGO_ATTRIBUTES or name in _ANYMAIL_ATTRIBUTES

@@ -1,7 +1,9 @@
 """Delivery through Django's SMTP backend, with one outcome for each recipient.
 
-Django drops the replies to ``RCPT`` unless all are refusals. So this listens on the connections
-that the backend opens by itself, because a subclass may choose its server for each message.
+A retry must go only to the recipients who still lack the mail. But Django drops the server's
+replies to ``RCPT`` unless all are refusals. So this module wraps the methods of the ``smtplib``
+connection to record them. It lets the backend open that connection, because a subclass may choose
+its server for each message.
 """
 
 from collections.abc import Callable, Collection
@@ -80,8 +82,8 @@ def deliver_via_smtp(backend: Any, message: EmailMessage, replies: DeliveryStatu
             if not (isinstance(error, _REFUSAL_ERRORS) and recorder.replies):
                 raise
             # A subclass that sends to one recipient after another has stopped at this refusal.
-            has_more = len(replies.in_states("sent", "waiting", "refused")) < recipient_count
-            if not (has_more and recorder.has_reply_in_state("refused")):
+            has_untried = len(replies.in_states("sent", "waiting", "refused")) < recipient_count
+            if not (has_untried and recorder.has_reply_in_state("refused")):
                 return 1  # The recorded replies decide whether the job succeeds.
         else:
             replies.add(recorder.replies, is_complete=sent != 0)

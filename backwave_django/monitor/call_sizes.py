@@ -1,4 +1,9 @@
-"""How many jobs the calls of a type with ``batch`` usually serve, and why no more."""
+"""How many jobs the calls of a type with ``batch`` usually serve, and why they don't serve more.
+
+A job's *items* are the list in its first argument. Jobs share a call only if they have the same
+*merge key*, which is everything else that the function could see, such as the other arguments and
+the owner. The outcomes of a shared call all name its first job as their ``leader``.
+"""
 
 from collections import Counter
 from collections.abc import Iterator, Mapping
@@ -47,18 +52,18 @@ def explain_small_calls(job_type: AnyJobType, size: int) -> Iterator[str]:
     jobs = list(_select_newest(job_type).defer("output")[:_JOBS_FOR_COMPARISON])
     if job_type.batch is None or len(jobs) == 1:
         return
-    items = size * max(job.batch_items or 1 for job in jobs)
-    if size > 1 and items * _SMALL_CALL_FACTOR > job_type.batch.size:
+    items_per_call = size * max(job.batch_items or 1 for job in jobs)
+    if size > 1 and items_per_call * _SMALL_CALL_FACTOR > job_type.batch.size:
         return
-    parts = [_read_merge_key(job, job_type) for job in jobs]
-    names = dict.fromkeys(name for part in parts for name in part)
-    if differing := [name for name in names if len({part.get(name) for part in parts}) > 1]:
+    merge_keys = [_read_merge_key(job, job_type) for job in jobs]
+    names = dict.fromkeys(name for key in merge_keys for name in key)
+    if differing := [name for name in names if len({key.get(name) for key in merge_keys}) > 1]:
         text = _(
             "The calls are small. Jobs share a call only if all but their items is equal, and the "
             "latest ones differ in: %(names)s."
         )
         yield text % {"names": ", ".join(differing)}
-    elif items * 2 <= job_type.batch.size:
+    elif items_per_call * 2 <= job_type.batch.size:
         text = _(
             "The calls are small, because few jobs are waiting when one starts. For larger calls, "
             "raise the batch's wait, which is %(wait)s."

@@ -1,7 +1,10 @@
-"""The error messages and sample tracebacks of ``failures``, which are sensitive data.
+"""The error messages and sample tracebacks of each failure, which are sensitive data.
 
-In the SQL, ``f`` is a failure, ``l`` is one of the jobs that have failed last, and ``o`` is that
-job's last failed attempt.
+A *failure* is the jobs of one type whose last attempt has the same fingerprint. Their messages can
+still differ, so this module groups them further, by similar messages.
+
+In the SQL, ``f`` is a failure, ``l`` is one of its most recently failed jobs, and ``o`` is that
+job's last failed attempt. ``without_lateral`` is the query for SQLite, and ``stepwise`` for MySQL.
 """
 
 from collections import defaultdict
@@ -55,8 +58,8 @@ class FailureSample(NamedTuple):
 class FailureMessageGroup(NamedTuple):
     """The jobs of a failure that have the same error message. ``text`` is sensitive.
 
-    ``code`` selects these jobs, and ``attempts`` has the IDs of a few of their attempts, the last
-    one first.
+    ``code`` is a hash of the message, by which the ``message`` filter selects these jobs.
+    ``attempts`` has the IDs of a few of their attempts, the last one first.
     """
 
     code: str
@@ -145,9 +148,8 @@ def read_failure_messages(
         }
     )
     messages: dict[str, list[FailureMessageGroup]] = {row.key: [] for row in rows}
-    for (key, normalized), (job_ids, text) in sorted(
-        similar.items(), key=lambda item: (-len(item[1].job_ids), item[0])
-    ):
+    commonest_first = sorted(similar.items(), key=lambda item: (-len(item[1].job_ids), item[0]))
+    for (key, normalized), (job_ids, text) in commonest_first:
         jobs = [jobs_by_id[job_id] for job_id in job_ids]
         dead = sum(job.state in FAILED_STATES for job in jobs)
         attempts = sorted((job.outcome for job in jobs), reverse=True)

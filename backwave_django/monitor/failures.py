@@ -6,8 +6,8 @@ failure. So their cost does not depend on the number of successful jobs.
 A *failure*, or failure group, is a job type together with a fingerprint.
 
 In the SQL, ``f`` is a failure, ``j`` is one of its jobs, ``n`` is its newest jobs, and
-``%(print)s`` is a fingerprint. See ``Statement`` for the variants ``without_lateral`` and
-``stepwise``.
+``%(print)s`` is a fingerprint. ``without_lateral`` is the same query for SQLite, and ``stepwise``
+for MySQL.
 """
 
 from collections import defaultdict
@@ -34,8 +34,8 @@ MAX_GROUPS: Final = 200
 _NO_LIMIT: Final = 2**31 - 1
 #: How far back ``FailureGroupSummary.hours`` goes.
 FAILURE_HISTORY_HOURS: Final = 24
-#: Of a larger failure, nobody asks whether a requeue would skip all its jobs.
-_MAX_JOBS_CHECKED_FOR_MARKS: Final = 1_000
+#: For a failure with more jobs, ``has_only_stopped_steps`` is not computed, and is false.
+_MAX_JOBS_CHECKED_FOR_STOPPED_STEPS: Final = 1_000
 
 
 class FailureGroupSummary(NamedTuple):
@@ -127,7 +127,8 @@ GIVEN_FAILURE_CONDITION: Final = _same_failure_sql(
     "j", name="%(wire_name)s", fingerprint="%(print)s"
 )
 _JOB_TABLE_WITH_FAILING_INDEX: Final = "{job} j{index:backwave_job_failing}"
-# A subquery and not EXISTS, which the planner would answer by reading the whole index.
+# The most recent failures that still have a job. This uses a subquery and not EXISTS, which the
+# planner would answer by reading the whole index.
 _FROM_RECENT_FAILURE_GROUPS: Final = f"""
 FROM {{failure}} f WHERE (SELECT j.id FROM {_JOB_TABLE_WITH_FAILING_INDEX} \
 WHERE {SAME_FAILURE_CONDITION} LIMIT 1) IS NOT NULL
@@ -173,6 +174,7 @@ SELECT f.id AS failure, p.* FROM (SELECT f.* {_FROM_RECENT_FAILURE_GROUPS}) f CR
   FROM ({_SELECT_NEWEST_FAILING_JOBS}) n GROUP BY {{hours_since:n.failed_at}}) p
 """,  # noqa: S608 - constants
     _HourlyFailureCounts,
+    # Without LATERAL, first find when the oldest of each failure's newest jobs failed (``since``).
     without_lateral=f"""
 WITH f AS MATERIALIZED (
   SELECT f.id, f.wire_name, f.fingerprint,
@@ -247,13 +249,14 @@ def _only_stopped_steps_expression(
 ) -> Case | Value:
     """Return an expression for whether a requeue would skip all ended jobs of a failure.
 
-    It stops at the first job that a requeue would run, which is usually the first that it reads.
+    A requeue skips the jobs of cancelled and restarted workflows. The query stops at the first job
+    that a requeue would run, which is usually the first that it reads.
     """
     small_groups = [
         group
         for group, hours in counts_by_group.items()
         if any(counts.dead for counts in hours)
-        and sum(counts.number for counts in hours) <= _MAX_JOBS_CHECKED_FOR_MARKS
+        and sum(counts.number for counts in hours) <= _MAX_JOBS_CHECKED_FOR_STOPPED_STEPS
     ]
     return _test_groups(small_groups, _HAS_NO_JOB_TO_REQUEUE)
 

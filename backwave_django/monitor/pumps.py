@@ -147,7 +147,9 @@ def find_concurrently_written_servers(views: Iterable[PumpView]) -> list[str]:
         and pump_view.pump.server_since
         and pump_view.liveness not in ENDED_PUMP_STATES
     ]
-    pairs = permutations(spans, 2) if len({server for server, *_span in spans}) > 1 else ()
+    if len({server for server, *_span in spans}) <= 1:
+        return []
+    pairs = permutations(spans, 2)
     return sorted(
         {
             server
@@ -174,6 +176,7 @@ def read_pump_view(pump_id: UUID, *, clock: datetime) -> PumpView | None:
 
 def count_leases_by_pump() -> Counter[UUID]:
     """Return how many slots each pump uses now. A pump's own count is as old as its heartbeat."""
+    # A lease with a ``leader`` shares another job's batch call, and takes no slot.
     leases = Lease.objects.using(get_config().database).filter(leader=None)
     return Counter(dict(leases.order_by().values_list("pump_id").annotate(count=Count("pk"))))
 

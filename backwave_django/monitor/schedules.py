@@ -124,7 +124,10 @@ def read_manual_runs(schedule: Schedule) -> Sequence[ScheduledRun]:
 
 
 def _select_own_runs(schedule: Schedule, runs: Iterable[ScheduledRun]) -> tuple[ScheduledRun, ...]:
-    """Leave out the runs of a deleted schedule that had the same name, unless they hold it up."""
+    """Leave out the runs of an earlier, deleted schedule with the same name.
+
+    With ``no_overlap``, an unfinished one stays, because it keeps this schedule from running.
+    """
     return tuple(
         run
         for run in runs
@@ -138,8 +141,9 @@ def _resolve_celery_task_runs(
 ) -> dict[str, tuple[ScheduledRun, ...]]:
     """Replace the job in each run of a ``beat_schedule`` entry with its Celery task.
 
-    The run gets the ID and the state of the task's job. A schedule's last job outlives the
-    retention period, but its task does not. That run then keeps the state of the schedule's job.
+    The job that such a schedule enqueues only publishes the task, which is another job. So the run
+    gets the ID and the state of the task's job. A schedule's last job outlives the retention
+    period, but its task does not. That run then keeps the state of the schedule's job.
     """
     task_ids = {
         run.id: derive_celery_task_id(run.id)
@@ -288,10 +292,13 @@ def read_schedule_views(
     views = _build_schedule_views(
         sorted(set(rows), key=lambda row: row.name), clock=clock, all_paused=all_paused
     )
-    # With any other status, a missed run counts as a problem (-1), and the rest rank as 0.
-    return sorted(
-        views, key=lambda view: _STATUS_SORT_ORDER.get(view.status, -bool(view.missed_at))
-    )
+    return sorted(views, key=_rank_in_list)
+
+
+def _rank_in_list(view: ScheduleView) -> int:
+    if view.status in _STATUS_SORT_ORDER:
+        return _STATUS_SORT_ORDER[view.status]
+    return -1 if view.missed_at else 0  # A missed run ranks with the other problems.
 
 
 class ScheduleShape(NamedTuple):

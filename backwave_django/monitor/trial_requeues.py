@@ -1,7 +1,8 @@
 """How the jobs of a trial requeue have fared.
 
-In a *trial requeue*, an operator requeues only the first few jobs of a failure. That is unrelated
-to the trial of a suspect.
+In a *trial requeue*, an operator requeues only the first few jobs of a failure, and a follow-up job
+requeues the rest if those succeed. That is unrelated to the trial of a suspect. Trials have no
+table, so this module reconstructs them from the audit log.
 """
 
 from collections import defaultdict
@@ -23,10 +24,7 @@ _MAX_BULK_ACTIONS_SEARCHED: Final = 50
 
 
 class TrialRequeueResult(NamedTuple):
-    """The results of a trial requeue.
-
-    In a trial, an operator requeues only the first few jobs of a failure.
-    """
+    """The results of a trial requeue."""
 
     at: datetime
     actor_name: str
@@ -56,9 +54,8 @@ def read_trial_requeues(
     last_requeues: dict[tuple[str, str], OperatorAction] = {}
     # These entries summarize bulk actions. ``before`` has the filters, and ``after`` has the number
     # of jobs with each result. The source "trial" marks the requeue of a trial's remaining jobs.
-    for action in audit_log.filter(target_kind="jobs", target="").order_by("-pk")[
-        :_MAX_BULK_ACTIONS_SEARCHED
-    ]:
+    bulk_actions = audit_log.filter(target_kind="jobs", target="").order_by("-pk")
+    for action in bulk_actions[:_MAX_BULK_ACTIONS_SEARCHED]:
         if action.action == "requeue" and action.source != "trial":
             type_and_fingerprint = (
                 action.before.get("type", ""),
@@ -106,11 +103,11 @@ def _summarize_trial(
     failed = sum(job.failed_at is not None and job.failed_at > action.at for job in others)
     follow_up_job = follow_up_jobs.get(jobs[0].pk) if jobs else None
     return TrialRequeueResult(
-        action.at,
-        action.actor_name,
-        succeeded,
-        failed,
-        len(jobs) - succeeded - len(others),
-        len(others) - failed,
-        follow_up_job,
+        at=action.at,
+        actor_name=action.actor_name,
+        succeeded=succeeded,
+        failed=failed,
+        cancelled=len(jobs) - succeeded - len(others),
+        waiting=len(others) - failed,
+        rest=follow_up_job,
     )

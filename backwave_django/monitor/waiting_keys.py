@@ -1,4 +1,8 @@
-"""The limit keys of scheduled jobs, found without reading those jobs one by one."""
+"""The limit keys of scheduled jobs, found without reading those jobs one by one.
+
+A key may have millions of jobs. So the queries are *skip scans*: they find one job of each queue or
+key in an index, and jump over the others.
+"""
 
 from collections.abc import Collection
 from itertools import islice, product
@@ -46,8 +50,10 @@ def find_waiting_keys(prefixes: Collection[str], *, count: int) -> list[str]:
     executor = default_store().executor
     queues = list_queues_with_keyed_jobs()
     stored: list[str] = []
-    # A job with several keys stores them as one string, in which any of them may match.
-    for prefix, queue in product([*sorted(prefixes), JOINED_KEYS_RANGE[0]], queues):
+    # A job with several keys stores them as one string, in which any of them may match. All such
+    # strings have the same prefix, so scan that too.
+    joined_keys_prefix = JOINED_KEYS_RANGE[0]
+    for prefix, queue in product([*sorted(prefixes), joined_keys_prefix], queues):
         rows = _SCAN_KEYS(executor, {"queue": queue, "first": prefix})
         for row in islice(rows, count - len(stored)):
             if not row.limit_key.startswith(prefix):

@@ -125,14 +125,15 @@ def on_jobs(
     part_options = {name: options[name] for name in options.keys() & {"queue", "priority"}}
     if action == "requeue":
         part_options["repeat_succeeded"] = bool(options.get("repeat_succeeded"))
-        # The job that gathered them runs again, so a cancellation of its parts is over too.
+        # Parts form a workflow, and a cancelled workflow has a *mark* that makes requeues skip its
+        # jobs. The job that gathered these parts runs again, so lift that mark.
         part_options["lifts_marks"] = True
 
     def act_on_parts(name: str, ids: Sequence[UUID], **changes: Any) -> Iterator[ActionAnswer]:
-        of_parts = SideEffects()
-        apply_action = _build_batch_action(name, of_parts)
+        part_effects = SideEffects()
+        apply_action = _build_batch_action(name, part_effects)
         return _run_in_batches(
-            name, apply_action, of_parts, ids, actor=actor, now=now, **part_options | changes
+            name, apply_action, part_effects, ids, actor=actor, now=now, **part_options | changes
         )
 
     side_effects = SideEffects()
@@ -222,7 +223,11 @@ def _run_in_batches(
 def _options_for_single_requeue(
     batch: Sequence[UUID], *, repeat_succeeded: bool | None
 ) -> dict[str, Any]:
-    """Let a job that was chosen by its ID repeat work or be outdated, unless that is forbidden."""
+    """Return the options for the requeue of one job that was chosen by its ID.
+
+    A bulk requeue skips a job if another with its unique key has succeeded since, or has failed
+    with newer arguments. A single job runs anyway, unless ``repeat_succeeded`` is false.
+    """
     has_caller_decided = repeat_succeeded is not None
     if has_caller_decided:
         return {"allows_outdated": repeat_succeeded is not False}

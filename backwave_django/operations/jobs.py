@@ -99,10 +99,14 @@ def requeue(
     """
     actor = to_actor(actor, reason)
     now = to_time(now)
-    requeue_options: dict[str, Any] = {"from_beginning": from_beginning, "from_step": from_step}
-    requeue_options["repeat_succeeded"] = repeat_succeeded
-    requeue_options |= {"drop_events": drop_events, "with_parts": with_parts}
-    requeue_options["with_gatherers"] = with_gatherers
+    requeue_options: dict[str, Any] = {
+        "from_beginning": from_beginning,
+        "from_step": from_step,
+        "repeat_succeeded": repeat_succeeded,
+        "drop_events": drop_events,
+        "with_parts": with_parts,
+        "with_gatherers": with_gatherers,
+    }
     return _act_on_listed_jobs("requeue", job_ids, actor=actor, now=now, **requeue_options)
 
 

@@ -69,7 +69,7 @@ def find_repeats(job_ids: Iterable[UUID]) -> set[UUID]:
 
 @releases_pooled_connection
 def find_outdated(job_ids: Iterable[UUID]) -> set[UUID]:
-    """Return the failed jobs that must leave their key to a failed job with newer arguments."""
+    """Return the jobs that are outdated, so that a bulk requeue would skip them."""
     return {
         job_id
         for batch in iter_batches(job_ids)
@@ -79,7 +79,10 @@ def find_outdated(job_ids: Iterable[UUID]) -> set[UUID]:
 
 @releases_pooled_connection
 def find_stopped_steps(job_ids: Iterable[UUID]) -> dict[UUID, WorkflowMark]:
-    """Return the jobs that no requeue runs, with the marks of their workflows."""
+    """Return the jobs that a requeue skips, because their workflows were cancelled or restarted.
+
+    Each maps to a ``WorkflowMark``, which says which of the two has happened.
+    """
     marks: dict[UUID, WorkflowMark] = {}
     for batch in iter_batches(job_ids):
         marks |= default_store().read_marks_by_job(filter_current_tenant_jobs(batch))
@@ -102,9 +105,8 @@ def find_overlaps(job_ids: Iterable[UUID]) -> set[UUID]:
         schedule__in=set(schedule_by_job.values()), state__in=unfinished_states
     )
     # Count the jobs of each schedule that would be unfinished after the requeue.
-    counts = Counter(
-        (dict(unfinished_jobs.values_list("pk", "schedule")) | schedule_by_job).values()
-    )
+    after_requeue = dict(unfinished_jobs.values_list("pk", "schedule")) | schedule_by_job
+    counts = Counter(after_requeue.values())
     return {job_id for job_id, name in schedule_by_job.items() if counts[name] > 1}
 
 
@@ -153,7 +155,10 @@ def requeue_and_check_steps(
 def keep_or_drop_events(
     job_ids: Sequence[UUID], *, drop: bool, actor: Actor, now: datetime
 ) -> dict[UUID, tuple[str, ...]]:
-    """Drop the events for the waits that lie ahead of requeued jobs, or else return their names."""
+    """Deal with the events that requeued jobs have received for waits that they will now repeat.
+
+    With ``drop``, delete them, so that the jobs wait again. Otherwise, return their names by job.
+    """
     if not monitor.has_any_events(job_ids):
         return {}
     store = default_store()
@@ -216,7 +221,7 @@ def requeue_without_duplicates(
 
 
 def _log_warnings_for_code(answers: Iterable[ActionAnswer], *, actor: Actor) -> None:
-    """Log the warnings of a requeue by code or by a trial, where nobody sees a confirmation."""
+    """Log the warnings of a requeue that code or a job has made, since no operator sees them."""
     if actor.source not in {"code", "trial"}:
         return
     for answer in answers:

@@ -89,10 +89,11 @@ def plan_rerun(job_ids: Iterable[UUID]) -> RerunPlan:
         _("Jobs that have been rerun before, which a bulk rerun skips: %(count)s."): rerun_count,
         **_count_readers_of_old_outputs({job.pk for job in jobs}),
     }
+    # These may compete for a unique key, so they go newest first. IDs grow with time.
     competing = {job.pk for job in jobs if job.unique_key and job.if_duplicate != IfDuplicate.WAIT}
     return RerunPlan(
-        [*sorted(selected - parts - competing), *sorted(competing, reverse=True)],
-        [text % {"count": f"{count:,}"} for text, count in counts.items() if count],
+        job_ids=[*sorted(selected - parts - competing), *sorted(competing, reverse=True)],
+        warnings=[text % {"count": f"{count:,}"} for text, count in counts.items() if count],
     )
 
 

@@ -3,6 +3,10 @@
 An alert is *severe* if it fails the health check, and *mild* otherwise. A *failure* is a job type
 together with a fingerprint. A *view*, such as a ``QueueView``, is a row with the facts that are
 derived from it.
+
+Start with ``compute_alerts``. It calls the ``..._alerts`` generators, each of which checks one
+subject. ``new_alert`` takes a code from ``ALERT_RULES``, the text, the remedy, and what the alert
+is ``about``, as a kind and a key such as ``("queue", "mail")``.
 """
 
 from collections import defaultdict
@@ -133,7 +137,8 @@ def compute_alerts(*, clock: datetime, inputs: AlertInputs | None = None) -> tup
     """
     inputs = inputs or read_alert_inputs(clock=clock)
     failing = [row for row in inputs.failing if not row.is_acknowledged]
-    # The alert about a pause replaces the promise that the type's jobs are being retried.
+    # The jobs of a paused type are not being retried, so its failures need an alert only if they
+    # have dead jobs. The pause has an alert of its own.
     failing = [row for row in failing if row.dead or row.wire_name not in inputs.paused_types]
     expired_counts = count_expired_in_line(failing) if inputs.may_have_expired_jobs else {}
     all_alerts = [
@@ -184,7 +189,8 @@ def _collect_health_alerts(inputs: AlertInputs, clock: datetime) -> list[Alert]:
             alert for alert in health_alerts if alert.code not in {"overdue", "skipped"}
         ]
         health_alerts.append(new_alert("paused_all", describe_pause(pause, clock=clock), remedy))
-    # This connection may be read-only on purpose, so it counts only while no pump can write.
+    # If the database is read-only, one alert says so, and replaces the alerts that this causes. But
+    # this process may have a read-only connection on purpose, so ask only while no pump is live.
     has_live_pump = any(view.liveness is PumpLiveness.LIVE for view in inputs.pumps)
     unrelated_alerts = [
         alert for alert in health_alerts if not ALERT_RULES[alert.code].is_read_only_symptom
@@ -202,9 +208,8 @@ def _queue_alerts(
 ) -> Iterator[Alert]:
     for view in queues:
         if view.has_due_jobs_but_no_pump:
-            is_mild = _is_queue_pump_restarting(
-                view, pumps, detector
-            ) or _is_in_no_pump_grace_period(view, pumps)
+            is_restarting = _is_queue_pump_restarting(view, pumps, detector)
+            is_mild = is_restarting or _is_in_no_pump_grace_period(view, pumps)
             yield _unserved_queue_alert(view, mild=is_mild)
         elif view.has_own_pause and view.counts.due and view.queue_row is not None:
             text = ngettext(

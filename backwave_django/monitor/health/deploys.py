@@ -51,19 +51,23 @@ def _get_shutdown_timeout(view: PumpView) -> str:
 
 
 def _find_platform_wait(views: Sequence[PumpView]) -> timedelta | None:
-    """Return after how long these pumps get killed, or ``None`` unless that keeps happening."""
+    """Return how long the hosting platform lets these pumps shut down before it kills them.
+
+    Returns ``None`` unless the kills keep happening.
+    """
     # A pump that was silent throughout its shutdown does not show how long it lived.
     kills = [(v.pump.seen_at, v.killed_after) for v in views if v.killed_after]
     if not kills:
         return None
-    (first_at, _first_wait) = min(kills)
-    (last_at, wait) = max(kills)
+    first_killed_at, _first_wait = min(kills)
+    last_killed_at, wait = max(kills)
     # Pumps whose shutdowns overlap were killed by the same deploy.
-    is_repeated = last_at - wait > first_at
+    last_shutdown_began_at = last_killed_at - wait
+    is_repeated = last_shutdown_began_at > first_killed_at
     # The problem is fixed if a later shutdown has lasted clearly longer than the last killed one.
     is_fixed = any(
         (since := view.pump.stopping_since)
-        and since > last_at
+        and since > last_killed_at
         and view.pump.seen_at - since > wait + timedelta(seconds=1)
         for view in views
     )

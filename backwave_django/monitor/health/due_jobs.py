@@ -1,7 +1,10 @@
 """The due jobs of each queue, and how many of them their limits would let start.
 
+``StallDetector`` uses this to find stalled queues, and to count the slots that a queue could use.
+
 Due jobs are read in *groups*, each of which has the jobs of one queue and limit key. These are not
-worker groups.
+worker groups. Under a *kept* limit, a job keeps its slot from its first start until it has
+finished, even while it waits. So all its slots can be taken although no job is running.
 """
 
 from collections import Counter
@@ -44,7 +47,8 @@ class DueJobGroup(NamedTuple):
     due_at: datetime
     created_at: datetime
     jobs: int
-    #: Of the jobs with a batch: their number, their items, their merge keys, and one's type.
+    #: These describe the jobs with the ``batch`` option: how many there are, how many items they
+    #: have, how many distinct batch keys (each needs a call of its own), and the type of one job.
     batch_jobs: int
     batch_items: int
     batch_keys: int
@@ -73,7 +77,7 @@ class GroupWithLimits(NamedTuple):
 
     @property
     def kept_limits(self) -> list[LimitView]:
-        """The kept limits of which these jobs need a slot."""
+        """The kept limits of which these jobs need a slot, because they don't keep one yet."""
         marked = list_marked_keys(self.group.limit_key)
         return [limit for limit in self.limits if limit.kept is not None and limit.key in marked]
 
@@ -226,7 +230,8 @@ class DueJobReader:
         all_keys = {key for group in job_groups for key in job_limit_keys(group.limit_key)}
         limits: Mapping[str, LimitView] = {}
         if all_keys:
-            # The leases of dead pumps fill a limit too, but are no excuse for a stall.
+            # The leases of dead pumps fill a limit too, but the wait that they cause must count as
+            # a stall. So replace each limit's count with that of the jobs on live pumps.
             running = Counter(
                 key for job in self._running.running_jobs for key in job_limit_keys(job.limit_key)
             )
@@ -266,6 +271,7 @@ def _take_up_to_count_limit(job_groups: Iterable[GroupWithLimits]) -> Iterator[G
 
 def _count_jobs_within_limits(job_groups: Iterable[GroupWithLimits]) -> int:
     """Return how many calls of the due jobs could start together under the holds and limits."""
+    # The starts that earlier groups have used, by key. Groups can have a limit key in common.
     taken: Counter[str] = Counter()
     total = 0
     for job_group in job_groups:
@@ -277,7 +283,7 @@ def _count_jobs_within_limits(job_groups: Iterable[GroupWithLimits]) -> int:
             for limit in limits
             if limit.number is not None
         ]
-        starts = [
+        starts_under_rates = [
             limit.imminent_starts - taken[limit.key]
             for limit in limits
             if limit.imminent_starts is not None
@@ -287,7 +293,7 @@ def _count_jobs_within_limits(job_groups: Iterable[GroupWithLimits]) -> int:
             for limit in job_group.kept_limits
         }
         free_slots += [slots - taken[key] for key, slots in unkept_slots.items()]
-        count = max(0, min([group.estimate_calls(), *free_slots, *starts]))
+        count = max(0, min([group.estimate_calls(), *free_slots, *starts_under_rates]))
         taken.update(dict.fromkeys(unkept_slots, count))
         taken.update({limit.key: count for limit in limits})
         total += count

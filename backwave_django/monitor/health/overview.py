@@ -68,7 +68,8 @@ class SystemOverview(NamedTuple):
     failures: Sequence[FailureGroupSummary]
     #: The error message for each alert about a failure, by job name and fingerprint.
     error_messages: Mapping[tuple[str, str], str]
-    #: The failures of which no requeue would run a job, with the same keys.
+    #: The job name and fingerprint of each failure whose jobs a requeue would all skip, because
+    #: their workflows were cancelled or restarted.
     stopped_failures: Set[tuple[str, str]]
     queues: Sequence[QueueView]
     pumps: Sequence[PumpView]
@@ -99,15 +100,15 @@ def read_overview(
     activity = read_attempt_history(span, clock=clock)
     problems = compute_alerts(clock=clock, inputs=inputs)
     outages = read_outages(clock=clock) if inputs.has_holds else ()
+    markers = sorted(_iter_chart_markers(actions, inputs.pumps, since=activity.total.at))
+    active_schedules.sort(key=lambda view: view.next_at or clock)
     return SystemOverview(
         clock=clock,
         alerts=tuple(add_recent_outages(problems, outages, clock=clock)),
         outages=outages,
         counts=counts,
         activity=activity,
-        marks=sorted(_iter_chart_markers(actions, inputs.pumps, since=activity.total.at))[
-            -MAX_ROWS_PER_LIST:
-        ],
+        marks=markers[-MAX_ROWS_PER_LIST:],
         due=_add_counts([view.counts.due for view in inputs.queues]),
         retrying=_add_counts([row.retrying for row in inputs.failing]),
         error_messages=_read_error_messages(problems, inputs.failing) if sensitive else {},
@@ -119,9 +120,7 @@ def read_overview(
         queues=sort_queues_by_urgency(inputs.queues)[:MAX_ROWS_PER_LIST],
         pumps=[view for view in inputs.pumps if view.is_claiming],
         running=_read_longest_running_leases(alias),
-        schedules=sorted(active_schedules, key=lambda view: view.next_at or clock)[
-            :MAX_ROWS_PER_LIST
-        ],
+        schedules=active_schedules[:MAX_ROWS_PER_LIST],
         actions=actions[:MAX_ROWS_PER_LIST],
     )
 

@@ -1,11 +1,12 @@
 """The detection of stalled queues, and of the cause of each stall.
 
 A queue is stalled if its jobs have waited too long. Jobs that a pause, a window, a limit or a hold
-blocks do not count, unless it is a kept limit whose holders are stuck. Each queue is reported at
-most once. Most data is read only after some job has waited or run for a long time.
+blocks do not count. The exception is a *kept* limit, under which a job keeps its slot until it has
+finished, even while it waits: if those jobs, its *holders*, are stuck, that is a stall. Each queue
+is reported at most once. Most data is read only after some job has waited or run for a long time.
 
-``running_jobs`` finds the hung jobs, and ``due_jobs`` reads the waiting ones, in *groups* by queue
-and limit key.
+``running_jobs`` finds the *hung* jobs, which have shown no progress for too long. ``due_jobs``
+reads the waiting ones, in *groups* by queue and limit key. Start with ``find_stalled_queues``.
 """
 
 from collections import Counter
@@ -98,14 +99,16 @@ class StallDetector:
 
     def find_stalled_queues(self) -> Iterator[QueueStall]:
         """Yield a ``QueueStall`` for each queue that has pumps, but whose jobs wait too long."""
-        for view, first_groups in self._due.read_first_groups(
-            [*filter(self._may_be_stalled, self._queues)]
-        ):
+        candidates = [view for view in self._queues if self._may_be_stalled(view)]
+        for view, first_groups in self._due.read_first_groups(candidates):
             due_by = self._clock - (get_queue_max_wait(view.name) or DEFAULT_STALL_THRESHOLD)
             job_groups = list(self._due.iter_all_groups(view, first_groups, due_by=due_by))
-            stall = self._find_stall_from_hung_jobs(view, job_groups)
-            stall = stall or self._find_stall_from_stuck_key(view, job_groups)
-            if stall := stall or self._find_stall_from_other_causes(view, job_groups):
+            stall = (
+                self._find_stall_from_hung_jobs(view, job_groups)
+                or self._find_stall_from_stuck_key(view, job_groups)
+                or self._find_stall_from_other_causes(view, job_groups)
+            )
+            if stall:
                 yield stall
 
     def _may_be_stalled(self, view: QueueView) -> bool:
@@ -130,33 +133,25 @@ class StallDetector:
         hung_on_pumps = [job for job in self.hung_jobs if job.pump_id in slots_by_pump]
         hung_counts = Counter(job.pump_id for job in hung_on_pumps)
         has_no_slot = all(hung_counts[pump] >= size for pump, size in slots_by_pump.items())
+        hung_in_queue = [job for job in self.hung_jobs if job.queue == view.name]
+        max_wait = get_queue_max_wait(view.name) or DEFAULT_STALL_THRESHOLD
         for group, limits, blockers in job_groups:
-            # Such a blocker, like a hold or a rate, would remain even if the hung jobs ended.
-            is_held = any(not blocker.is_busy for blocker in blockers)
-            if is_held or self._wait_duration(group) <= (
-                get_queue_max_wait(view.name) or DEFAULT_STALL_THRESHOLD
-            ):
+            # A hold or a rate, for example, would block these jobs even if the hung ones ended.
+            is_blocked_anyway = any(not blocker.is_busy for blocker in blockers)
+            waited = self._wait_duration(group)
+            if is_blocked_anyway or waited <= max_wait:
                 continue
-            hung_in_queue = [job for job in self.hung_jobs if job.queue == view.name]
-            hung_per_limit = [
-                [
-                    hung_job
-                    for hung_job in self.hung_jobs
-                    if key_limit.key in job_limit_keys(hung_job.limit_key)
-                ]
-                for key_limit in limits
-            ]
             # Hung jobs may fill the pumps' slots, the queue's limit, or the limit of a key.
-            for holders, is_full in (
-                (hung_on_pumps, has_no_slot),
-                (hung_in_queue, _is_concurrency_limit_reached(view.limit, len(hung_in_queue))),
-                *(
-                    (jobs, _is_concurrency_limit_reached(key_limit, len(jobs)))
-                    for key_limit, jobs in zip(limits, hung_per_limit, strict=True)
-                ),
-            ):
-                if holders and is_full:
-                    return QueueStall(view, StallCause.HUNG, self._wait_duration(group), holders)
+            if hung_on_pumps and has_no_slot:
+                return QueueStall(view, StallCause.HUNG, waited, hung_on_pumps)
+            if hung_in_queue and _is_concurrency_limit_reached(view.limit, len(hung_in_queue)):
+                return QueueStall(view, StallCause.HUNG, waited, hung_in_queue)
+            for limit in limits:
+                hung_with_key = [
+                    job for job in self.hung_jobs if limit.key in job_limit_keys(job.limit_key)
+                ]
+                if hung_with_key and _is_concurrency_limit_reached(limit, len(hung_with_key)):
+                    return QueueStall(view, StallCause.HUNG, waited, hung_with_key)
         return None
 
     def _find_stall_from_stuck_key(
@@ -363,9 +358,9 @@ def _has_very_low_rate(limit: LimitView) -> bool:
 def _limits_allow_start(*limits: LimitView | None, is_full: bool, is_unused: bool) -> bool:
     """Return whether ``limits``, which block nothing now, would have let due jobs start.
 
-    A limit that is in use briefly has capacity between two jobs. So any limit counts as blocking,
-    unless all of the pumps' slots are taken (``is_full``), or the limit has been unused for longer
-    than its rate explains (``is_unused``).
+    Even a busy limit has a free slot for a moment between two jobs, so that proves nothing. Any
+    limit therefore counts as blocking, unless all of the pumps' slots are taken (``is_full``), or
+    the limit has been unused (``is_unused``) for longer than its rate explains.
     """
     return all(
         is_full or (is_unused and not _has_very_low_rate(limit))

@@ -57,10 +57,10 @@ def stall_alerts(
     """Yield alerts for stalled queues, hung jobs and schedules that keep skipping runs."""
     group_by_pump = {view.pump.pk: view.pump.group for view in pumps}
     unreported_hung_jobs = set(detector.hung_jobs)
-    for standstill in detector.find_stalled_queues():
-        if standstill.cause is StallCause.HUNG:
-            unreported_hung_jobs.difference_update(standstill.holders)
-        yield _stalled_queue_alert(standstill, clock)
+    for stall in detector.find_stalled_queues():
+        if stall.cause is StallCause.HUNG:
+            unreported_hung_jobs.difference_update(stall.holders)
+        yield _stalled_queue_alert(stall, clock)
     for view in schedules:
         if not _is_repeatedly_skipped(view):
             continue
@@ -98,9 +98,8 @@ def find_unroutable_types(clock: datetime) -> Mapping[str, Collection[str]]:
         due_at__lte=clock + 2 * MAX_UNROUTABLE_DELAY,
     )
     types: defaultdict[str, set[str]] = defaultdict(set)
-    for queue, wire_name in released.order_by().values_list("queue", "wire_name")[
-        :_MAX_RELEASED_JOBS_READ
-    ]:
+    rows = released.order_by().values_list("queue", "wire_name")
+    for queue, wire_name in rows[:_MAX_RELEASED_JOBS_READ]:
         types[queue].add(wire_name)
     return types
 

@@ -1,11 +1,16 @@
 """Finds the kept limits whose holders will not free a slot by themselves.
 
-A holder may wait for a day's approval, or sleep for a month, and neither is an incident. It is
-*stuck* if it hangs, if it has waited for an event for longer than people are away, or if it gathers
-a job that is stuck. A job is stuck too if it needs a slot of a key whose holders are all stuck. So
-a cycle of gathers is found at once, while a cycle through events looks like an approval at first.
+Under a *kept* limit, a job keeps its slot from its first start until it has finished, even while it
+waits. Such a job is a *holder*. It may wait a day for an approval, or sleep for a month, and
+neither is an incident. A job is *stuck* only if:
 
-``core.limits.kept`` defines kept limits and holders.
+- it is running, but has shown no progress for too long,
+- it has waited for an event for longer than ``MAX_EVENT_WAIT``,
+- it waits in ``ctx.gather`` for a job that is stuck, or
+- it needs a slot of a key whose holders are all stuck.
+
+So a deadlock through gathers, as when a holder's parts need its own slot, is found at once. A
+deadlock through events looks like a wait for an approval at first.
 """
 
 from collections.abc import Collection, Sequence
@@ -86,7 +91,8 @@ class StuckKeyFinder:
         if job.state is JobState.AWAITING:
             return self._is_any_part_stuck(job, path=path)
         if job.due_at <= self._clock:
-            return any(self._is_key_stuck(key, path) for key in list_marked_keys(job.limit_key))
+            keys_without_slot = list_marked_keys(job.limit_key)
+            return any(self._is_key_stuck(key, path) for key in keys_without_slot)
         kinds = {wait.kind for wait in self._waits.get(job.id, ())}
         is_overdue = job.ran_until is not None and job.ran_until < self._overdue_before
         return WaitKind.EVENT in kinds and is_overdue

@@ -48,7 +48,8 @@ def find_direct_gatherers(part_ids: Iterable[UUID]) -> dict[UUID, UUID]:
             for part, gatherer, gatherer_state, error_class in rows
             if gatherer_state == JobState.DEAD_LETTERED and is_part_failure(error_class)
         ]
-        # A dependency may be left over from a gather that has since been discarded.
+        # A requeue from an earlier step discards a job's gather, but leaves its dependency rows. So
+        # check that the gatherer still waits for this part.
         current = read_current_part_ids({gatherer for _part, gatherer in dead})
         gatherers |= {gatherer: part for part, gatherer in dead if part.hex in current}
     return gatherers
@@ -97,4 +98,10 @@ def read_failures_of_parts(wire_name: str, fingerprint: str) -> Sequence[tuple[s
     parts = edges.values_list(
         "parent__wire_name", "parent__fingerprint", "parent__state"
     ).distinct()
-    return sorted({(name, mark) for name, mark, state in parts if mark and state in FAILED_STATES})
+    return sorted(
+        {
+            (part_name, part_fingerprint)
+            for part_name, part_fingerprint, state in parts
+            if part_fingerprint and state in FAILED_STATES
+        }
+    )

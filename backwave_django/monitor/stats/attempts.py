@@ -32,6 +32,7 @@ MAX_COUNTED: Final = 10**12
 
 def count_attempts_since(at: datetime) -> Mapping[str, int]:
     """Count attempts by outcome kind, over the statistics periods that began after ``at``."""
+    # The rows whose period is ``ALL_TIME`` hold the running totals.
     assert at > ALL_TIME, "totals are no period"
     periods = AttemptCount.objects.using(get_config().database).filter(period__gt=at)
     periods = periods.filter(number__range=(0, MAX_COUNTED))
@@ -42,7 +43,8 @@ def count_attempts_since(at: datetime) -> Mapping[str, int]:
 class AttemptStats:
     """The counts and durations of the attempts that ended in one period, which began at ``at``.
 
-    ``waits`` and ``runs`` are histograms, with the ranges of ``core.lifecycle.attempt_counts``.
+    ``waits`` and ``runs`` are histograms of how long attempts waited and ran. Their keys are the
+    indexes of buckets, which the table stores as ``wait_step`` and ``run_step``.
     """
 
     def __init__(self, at: datetime) -> None:
@@ -110,10 +112,10 @@ class AttemptHistory(NamedTuple):
     @classmethod
     def empty(cls, span: TimeSpan, clock: datetime) -> AttemptHistory:
         """Return statistics with zero attempts in each period of ``span``, up to ``clock``."""
-        # Round the clock down to a whole step of local time, counted from the midnight ALL_TIME.
-        latest_start = (
-            clock - (to_local_time(clock).replace(tzinfo=ALL_TIME.tzinfo) - ALL_TIME) % span.step
-        )
+        # Round the clock down to a whole step of local time. ``ALL_TIME`` is a midnight long ago.
+        wall_time = to_local_time(clock).replace(tzinfo=ALL_TIME.tzinfo)
+        time_into_step = (wall_time - ALL_TIME) % span.step
+        latest_start = clock - time_into_step
         periods = tuple(AttemptStats(latest_start - age * span.step) for age in range(span.steps))
         return cls(span, AttemptStats(periods[-1].at), periods)
 
@@ -121,7 +123,7 @@ class AttemptHistory(NamedTuple):
 class _AttemptStatsRow(NamedTuple):
     """A row of attempt statistics for the period ``age`` steps ago, or the total if that is -1.
 
-    ``wait_step`` and ``run_step`` are histogram ranges, or -1 if they were not queried.
+    ``wait_step`` and ``run_step`` are histogram buckets, or -1 if they were not queried.
     """
 
     name: str
@@ -135,11 +137,9 @@ class _AttemptStatsRow(NamedTuple):
     ran: float
 
 
-#: The sums of all measures. The slice has the integers: ``number``, ``succeeded`` and ``failed``.
+_INTEGER_COLUMNS: Final = ("number", "succeeded", "failed")
 _SUM_COLUMNS: Final = (
-    ", ".join(
-        f"CAST(sum({name}) AS {{bigint}}) AS {name}" for name in _AttemptStatsRow._fields[4:7]
-    )
+    ", ".join(f"CAST(sum({name}) AS {{bigint}}) AS {name}" for name in _INTEGER_COLUMNS)
     + ", sum(waited) AS waited, sum(ran) AS ran"
 )
 
