@@ -1,4 +1,9 @@
-"""The form field for each parameter of a job function, and the conversion of its value."""
+"""Form fields in which an operator types the arguments of a job.
+
+The "Run one job now" form gets a field per parameter from ``build_argument_fields``, which chooses
+it by the annotation. The form of a schedule has one ``JsonField`` for all arguments. Both forms
+convert their values to the declared types with ``coerce_json_arguments``.
+"""
 
 import inspect
 import json
@@ -34,7 +39,7 @@ class JsonField(forms.CharField):
     """A form field for JSON.
 
     Unlike Django's, it does not treat ``[]``, ``{}`` or null as empty. Its values must go through
-    ``coerce_json_arguments``, which decides what each number is.
+    ``coerce_json_arguments``, which gives each number the type that its parameter declares.
     """
 
     def clean(self, value: Any) -> Any:
@@ -119,7 +124,8 @@ def coerce_json_arguments(
 
     Raises ``ValidationError`` for a value that is not of its type. Whether the function takes these
     arguments at all is checked later. ``on_notes`` gets what the operator should know about the
-    conversion. See ``load_typed_in`` for ``stored`` and ``untouched``.
+    conversion. If existing arguments are being edited, ``stored`` has them as ``(args, kwargs)``.
+    Those whose names or positions are in ``untouched`` then stay as they are.
     """
     if not isinstance(arguments, list | dict):
         return arguments

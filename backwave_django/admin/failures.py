@@ -1,7 +1,11 @@
 """The Failures page: each error with its jobs, its first occurrence and its actions.
 
+A *failure* here is the set of jobs of one type that have the same fingerprint. The page groups
+failures by exception class, and splits each by error message.
+
 In a *trial requeue*, an operator requeues only the first few jobs of a failure. The rest follow if
-those succeed.
+those succeed. A *gatherer* is a job that waits for other jobs, its parts, with ``ctx.gather``. If
+it fails with ``PartFailed`` because a part has failed, the page links the two failures.
 """
 
 # Without this, defining the classes below would load the lazy names in their annotations.
@@ -87,7 +91,8 @@ class FailureListRow(Struct, frozen=True):
     buttons: Sequence[Button]
     #: Whether the job type is paused.
     is_paused: bool
-    #: The failures of the parts that these jobs died of, and those of the jobs that died of these.
+    #: If these jobs are gatherers, the failures of their parts. If they are parts, the failures
+    #: that they have caused in their gatherers.
     of_parts: Sequence[monitor.FailureGroupSummary] = ()
     of_gatherers: Sequence[monitor.FailureGroupSummary] = ()
 
@@ -301,8 +306,12 @@ def _permitted_bulk_actions(
     row: monitor.FailureGroupSummary | monitor.FailureMessageGroup,
     failure: monitor.FailureGroupSummary,
 ) -> list[Action[Any]]:
-    """Return the bulk actions that the user may take on a failure's jobs, the safest first."""
+    """Return the bulk actions that the user may take on the jobs of ``row``, the safest first.
+
+    ``row`` is the ``failure`` itself, or one of its error messages.
+    """
     job_counts = {"run_now": row.retrying, "requeue": row.dead, "cancel": row.retrying}
+    # A requeue skips the steps of a workflow that was cancelled or restarted.
     if failure.has_only_stopped_steps:
         del job_counts["requeue"]
     actions = {action.name: action for action in JOB_ACTIONS}

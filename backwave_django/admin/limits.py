@@ -1,4 +1,8 @@
-"""The Limits page, and the actions that set one and lift a hold."""
+"""The Limits page, and the actions that set a limit and lift a hold.
+
+An operator's limit overrides the one from the code or the settings. With a *kept* limit, a job
+keeps its slot from its first start until it has finished, and is called a *holder*.
+"""
 
 from collections.abc import Mapping, Sequence
 from datetime import datetime
@@ -39,7 +43,7 @@ from backwave_django.models import Limit
 lazy from backwave_django.monitor.holders import describe_holders
 lazy from backwave_django.monitor.limits import unknown_key_warnings
 
-#: How many keys of the list name their holders.
+#: The page names the holders of at most this many kept limits.
 _MAX_KEYS_WITH_HOLDERS: Final = 10
 
 #: A limit, or a queue, which has one.
@@ -208,7 +212,10 @@ LIFT_HOLD_ACTION: Final[Action[monitor.LimitView]] = Action(
 def _describe_holders_of_first_keys(
     limits: Sequence[monitor.LimitView], *, clock: datetime
 ) -> list[list[str]]:
-    """Return the holders of each limit. Each key takes some queries, so full keys come first."""
+    """Return the descriptions of each limit's holders.
+
+    That takes queries for each key, so only a few get them, and those without a free slot go first.
+    """
     kept = sorted((view for view in limits if view.kept), key=lambda v: not v.are_all_slots_kept)
     notes = {
         view.key: [_("Search for this key to see which jobs keep its slots.")] for view in kept

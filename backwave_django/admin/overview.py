@@ -1,4 +1,9 @@
-"""The dashboard: alerts with their actions, and current activity."""
+"""The template context of the dashboard: alerts with their actions, and current activity.
+
+``monitor.read_overview`` reads the data, and ``_DashboardBuilder`` turns it into rows, tiles and
+links, leaving out what the user may not see. An alert's ``code`` names its rule, such as "paused",
+and its ``about`` names its subject, such as ``("queue", "mail")``. The two decide its links.
+"""
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
@@ -113,7 +118,11 @@ def dashboard_context(request: HttpRequest) -> dict[str, Any]:
 
 
 def _find_admin_sites(request: HttpRequest) -> list[AdminSite]:
-    """Return the admin site of the request, or the sites whose filters of jobs apply elsewhere."""
+    """Return the admin sites whose ``JobAdmin`` may hide jobs, and so their errors, from the user.
+
+    In the admin, that is the request's own site. A project's own page has none, so there it is
+    each site with jobs that the user may enter, or all of them if the user may enter none.
+    """
     name = getattr(request, "current_app", None)
     if own_site := [site for site in all_sites if site.name == name]:
         return own_site
@@ -302,6 +311,7 @@ class _DashboardBuilder:
 
     def _job_links(self, alert: Alert, query: str) -> Iterator[AlertLink]:
         jobs = f"{self._admin_url('job', 'changelist')}?{query}"
+        # A requeue skips the steps of a workflow that was cancelled or restarted.
         is_stopped = get_alert_failure(alert) in self._overview.stopped_failures
         needs_requeue = alert.code in {"failing", "quarantined"} and not is_stopped
         if needs_requeue and has_perm(self._request, "requeue_job"):

@@ -22,8 +22,9 @@ from backwave_django.jobs.runtime.injection import VARIADIC_KINDS
 
 #: The prefix that separates the fields of arguments from the field of the reason.
 _ARGUMENT_FIELD_PREFIX: Final = "argument-"
-#: The hidden fields that name the secrets that were typed, and the texts whose whitespace the form
-#: has pointed out.
+#: Hidden fields that list parameter names when the form is shown again. The first has the secrets
+#: that the user has typed, and must retype. The second has the strings whose leading or trailing
+#: whitespace the user has been warned of.
 _TYPED_SECRETS_FIELD: Final = "typed_secrets"
 _NOTED_WHITESPACE_FIELD: Final = "noted_whitespace"
 #: The cleaned value of a field for which the parameter's default applies.
@@ -89,7 +90,7 @@ class RunJobForm(ActionForm):
         raise forms.ValidationError(text, params={"default": field.initial})
 
     def _point_out_whitespace(self, name: str) -> None:
-        """Raise ``ValidationError`` once, because a pasted value may have it by mistake."""
+        """Refuse surrounding whitespace the first time, because it may be a mistake in pasting."""
         noted = self._read_names(_NOTED_WHITESPACE_FIELD)
         self._remember_name(_NOTED_WHITESPACE_FIELD, name)
         if name not in noted:

@@ -1,4 +1,9 @@
-"""The pages of workflows, and their actions."""
+"""The pages of workflows, and their actions: retry, restart and cancel.
+
+A workflow's ``mark`` records that it was cancelled or restarted. The parts that a job enqueues with
+``ctx.gather`` form a workflow too. That job is then the ``gatherer``, and ``mark_above`` is the
+mark of the gatherer's own workflow.
+"""
 
 from collections.abc import Callable, Iterator, Mapping
 from datetime import datetime
@@ -166,6 +171,7 @@ def _make_action_handler(
 def _can_cancel(workflow: monitor.WorkflowDetail) -> bool:
     if workflow.is_unfinished or workflow.is_being_cancelled:
         return True
+    # Cancelling a finished workflow still has a use: it keeps requeues from reviving its jobs.
     may_come_back = workflow.has_jobs_to_retry or workflow.has_cancelled_dependents
     return may_come_back and workflow.mark is None
 
@@ -422,7 +428,7 @@ class WorkflowAdmin(RowActionsAdmin):
 
 
 def _describe_progress(record: WorkflowRecord, *, percent: int) -> str:
-    """Return the percentage, with the count of succeeded jobs only if that is all it counts."""
+    """Return the progress as text. It counts the succeeded jobs if they explain the percentage."""
     if percent != percent_from_counts(record.counts, [], parts={}):
         return _("%(percent)d%% (including parts and partly done jobs)") % {"percent": percent}
     return _("%(percent)d%% (%(succeeded)s/%(total)s succeeded)") % {

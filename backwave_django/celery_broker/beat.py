@@ -1,4 +1,9 @@
-"""Runs Celery's ``beat_schedule`` as schedules, which publish tasks as ``celery beat`` does."""
+"""Runs Celery's ``beat_schedule`` without ``celery beat``.
+
+``declare_beat_schedules`` makes a Backwave schedule of each entry. At each scheduled time, that
+enqueues a job for ``publish_beat_entry``, which sends the entry's task as beat would. The task then
+runs as a second job.
+"""
 
 import copy
 from collections.abc import Iterator
@@ -42,7 +47,8 @@ def get_beat_entries(app: Any) -> dict[str, Any]:
     if has_own_scheduler(app):
         return {}
     entries = dict(app.conf.beat_schedule)
-    # Beat adds this entry itself. A project without entries has run no beat, and kept its results.
+    # Beat adds this entry itself, to delete expired results. A project without entries had no need
+    # to run beat, so its results were never deleted, and we don't start to delete them.
     if entries and app.conf.result_expires and _backend_needs_cleanup(app):
         entries.setdefault(
             _BACKEND_CLEANUP_TASK,
@@ -96,7 +102,8 @@ def publish_beat_entry(name: str) -> None:
     }
     # By this ID, the Schedules page finds the task's job.
     options.setdefault("task_id", derive_celery_task_id(ctx.job_id))
-    # Beat sends on time, but this job may have waited for a free slot.
+    # This job may have waited for a free slot, whereas beat sends on time. So shorten the relative
+    # times by that wait.
     waited = max((ports.get_ports().now() - ctx.leased.created_at).total_seconds(), 0)
     expires = options.get("expires", getattr(app.tasks.get(fields["task"]), "expires", None))
     for key, seconds in (("expires", expires), ("countdown", options.get("countdown"))):
@@ -110,7 +117,7 @@ def publish_beat_entry(name: str) -> None:
     is_manual_run = ctx.scheduled_for is None
     if is_manual_run or weekday in getattr(entry.schedule, "day_of_week", [weekday]):
         with tables.transaction():
-            # The marker keeps another attempt of this job from publishing the task again.
+            # Only one attempt of this job can insert this marker row, so the task is sent once.
             if tables.try_create_marker(task_ended_marker_key(ctx.job_id)):
                 _BeatEntryPublisher(app, lazy=True).publish(entry)
 

@@ -27,8 +27,8 @@ from backwave_django.store import celery_results as tables
 
 logger: Final = SafeLogger("backwave")
 
-#: The key of a command is "command0", its time and a random part. It has no punctuation, so that
-#: each collation sorts it between these two.
+#: The key of a command's row is "command0", its time and a random part. Workers read the range
+#: between these two bounds. Keys have no punctuation, so that range is the same in any collation.
 _COMMAND_KEYS_START = "command0"
 _COMMAND_KEYS_END = "command1"
 _COMMAND_TTL: Final = timedelta(hours=1)

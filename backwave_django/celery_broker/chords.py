@@ -30,8 +30,8 @@ from backwave_django.store import celery_results as tables
 logger = SafeLogger("backwave.job")
 
 _CANVASES: Final = {"chain", "chord", "group"}
-#: The body of each chord, by the chord's ID and the attempt that sends it, if any. Celery keeps the
-#: body until it has sent all members.
+#: The chords that this process is sending, by their ID and the attempt that sends them, if any.
+#: Each value is a weak reference to the body, which Celery keeps until it has sent all members.
 _chords_being_sent: Final[WeakValueDictionary[tuple[str, object], Any]] = WeakValueDictionary()
 
 

@@ -12,6 +12,9 @@ retries under another ID, or in the last attempt     is cancelled, and the retry
 raises ``Reject(requeue=True)``                      is snoozed
 ===================================================  ===============================================
 
+The *tracer* is Celery's function that runs a task and stores its result. *Held messages* are tasks
+that the attempt has sent, such as its retry, but that are enqueued only when it ends.
+
 ``external_outcomes`` has the ends that the tracer does not see, such as a hard time limit.
 """
 
@@ -26,7 +29,8 @@ from backwave_django.celery_broker.task_attempts import TaskAttempt
 from backwave_django.core.signals import AttemptSignal, Cancelled, Snooze
 from backwave_django.pumps.reporting.tracebacks import join_traceback, split_traceback
 
-#: The tag with the run whose failure Celery has seen, so that the observer leaves it alone.
+#: The tag with the number of the run whose failure Celery has already handled. It keeps the
+#: observer in ``external_outcomes`` from reporting that failure to Celery again.
 HANDLED_RUN_TAG: Final = "celery.handled"
 #: The functions through which ``retry`` raises, with their modules.
 _RETRY_FUNCTIONS: Final = {
@@ -98,7 +102,7 @@ def _find_cause(signal: Exception, *, given: object) -> BaseException:
     error = next(
         candidate
         for candidate in (given, signal.__context__, signal)
-        # One of our own signals would not fail the attempt.
+        # Skip Backwave's control-flow exceptions, such as ``Snooze``, which are not failures.
         if isinstance(candidate, Exception) and not isinstance(candidate, AttemptSignal)
     )
     if error.__traceback__ is None:  # It has never been raised.

@@ -1,4 +1,9 @@
-"""Interrupts a Celery task at its soft time limit, or after ``revoke(terminate=True)``."""
+"""Interrupts a Celery task at its soft time limit, or after ``revoke(terminate=True)``.
+
+Celery does both with Unix signals, which only the main thread can receive. So a task is usually
+interrupted by an ``InterruptGuard``, which raises an exception in the task's thread once its
+``AttemptSignals`` are cancelled. Despite their name, those are flags, not Unix signals.
+"""
 
 import signal
 import threading

@@ -1,12 +1,15 @@
-"""Stores a Celery message as a job's payload, and builds the keys for marks about tasks.
+"""Stores a Celery message as a job's payload, and builds the keys of markers about tasks.
 
 Arguments in JSON are stored as those of any job, so that operators can read them. Any other body is
 stored as it came. Only ``Message.to_celery_request`` decodes it, under the app's
 ``accept_content``.
 
 The body of a message is ``(args, kwargs, embed)``, where ``embed`` has the tasks that follow, such
-as a chain. The *envelope* is all of the message but its body. A *mark* is a row that records a fact
-by its key alone, and a *stamp* is a header by which several tasks can be revoked at once.
+as a chain. The *envelope* is all of the message but its body. A *marker* is a row that records a
+fact by its key alone, and a *stamp* is a header by which several tasks can be revoked at once.
+
+The headers ``argsrepr`` and ``kwargsrepr`` have the text that Celery logs for the arguments. A
+caller sets custom ones to hide the arguments, so the payload then shows masks in their place.
 """
 
 import json
@@ -38,7 +41,7 @@ from backwave_django.jobs.payload.codec import (
 from backwave_django.jobs.payload.extended_types import Secret
 
 HOSTNAME: Final = f"celery@{socket.gethostname()}"
-#: The mark that some task ID has been revoked lately.
+#: The marker that some task ID has been revoked lately.
 ANY_REVOCATION_KEY: Final = "revocations"
 _LITERAL_PATTERN: Final = re.compile(r"""(['"])(?P<string>.*?)\1|\b(?P<integer>\d{1,20})\b""")
 

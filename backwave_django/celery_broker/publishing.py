@@ -1,4 +1,9 @@
-"""Turns the message of a Celery task into a job, and enqueues it."""
+"""Turns the message of a Celery task into a job, and enqueues it.
+
+The transport calls ``publish`` for each ``delay()`` or ``apply_async()``. If the sender is itself a
+running task, its ``TaskAttempt`` may hold the message back, to enqueue it when the attempt ends.
+A *hook* is project code that Celery calls around a task, such as a ``task_prerun`` receiver.
+"""
 
 from datetime import datetime
 from functools import partial
@@ -42,7 +47,7 @@ from backwave_django.logs import warn_in_job, warn_once
 
 
 class _PreEncodedJobType:
-    """A job type whose ``encode`` returns a fixed payload."""
+    """A proxy for a job type, which makes ``new_job`` store a message that is already encoded."""
 
     def __init__(self, job_type: JobType[..., Any], payload: str) -> None:
         self._job_type = job_type

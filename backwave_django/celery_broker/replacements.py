@@ -3,6 +3,9 @@
 The replacement is published together with the end of the attempt. If the task is a member of a
 group or a chord, the replacement's last task takes its place there. Celery hands that place on
 correctly only for simple replacements. With others, a chord could hang, or get shuffled results.
+
+A *place* is a task's ``chord``, ``group_id`` and ``group_index`` options. A *canvas* is a chain, a
+group or a chord.
 """
 
 from collections.abc import Callable
@@ -82,7 +85,8 @@ def defer_replacement(task: Any, on_replace: Callable[[Any], Any], signature: An
 def _hand_over_place(replacement: Any, *, has_chain: bool) -> None:
     """Give the task's place to the last task of its replacement, and to no other.
 
-    If the task ``has_chain``, Celery has appended that, and its last task has a place of its own.
+    If more steps follow the task (``has_chain``), Celery has appended them to the replacement. The
+    last of those already has its own place, so the task's place is only removed.
     """
     last = _get_last_step(replacement)
     if not isinstance(last, group):

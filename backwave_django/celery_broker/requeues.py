@@ -1,6 +1,8 @@
-"""Makes a requeued task ``PENDING`` again, with the tasks that its failure had failed.
+"""Makes the result of a requeued Celery task ``PENDING`` again.
 
-This runs in the transaction of the requeue. Any later, it could delete the next run's result.
+When a task fails, a failure is also stored for the later steps of its chain and for the body of its
+chord. A requeue deletes all of these, so that ``get()`` waits for the new run. This happens in the
+transaction of the requeue. Any later, it could delete the new run's result.
 """
 
 from collections.abc import Sequence
@@ -43,7 +45,7 @@ def _forget_failure_of_job(task: Any, job_id: UUID, message: Message) -> None:
     _forget_failure(task.backend, message.headers.get("id", str(job_id)))
     try:
         request = message.to_celery_request(task, job_id)
-    except Exception:  # Its body is refused, so nothing that follows it has been failed.
+    except Exception:  # The message cannot be decoded, so no failure was stored for later steps.
         return
     fields = request.request_dict
     _reopen_chord(task.backend, request.id, group_id=fields.get("group"), body=fields.get("chord"))
@@ -57,7 +59,7 @@ def _forget_failures_of_steps(backend: Any, steps: Sequence[Any]) -> None:
 
 
 def _reopen_chord(backend: Any, task_id: str, *, group_id: str | None, body: Any) -> None:
-    """Make a chord wait for a failed member again. Only ``backwave://`` has it in our tables."""
+    """Make a chord wait for a failed member again. Does nothing with another result backend."""
     if not (group_id and body):
         return
     if tables.try_delete_failed_chord_part(shorten_with_hash(group_id), shorten_with_hash(task_id)):

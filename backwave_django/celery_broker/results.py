@@ -1,5 +1,8 @@
 """Adapts any Celery result backend to Backwave's transactions and its test ``Harness``.
 
+``patch_result_backend`` wraps the backend's methods with the functions below, each of which gets
+the method that it wraps as ``original``.
+
 A *hook* is code of the project that Celery calls around a task, such as a signal receiver or
 ``on_success``. *Follow-ups* are the tasks that a chain, a chord or a callback sends next.
 """
@@ -136,6 +139,7 @@ def _mark_result_now_or_after_hooks(
 def _mark_as_done_with_follow_ups(
     original: Callable[..., Any], task_id: str, *args: Any, **kwargs: Any
 ) -> None:
+    """Store a task's success. If it has follow-ups, enqueue them in the same transaction."""
     call = partial(original, task_id, *args, **kwargs)
     step = get_running_attempt(task_id)
     if step is None or not step.has_returned or step.sent_retry is not None:

@@ -4,9 +4,10 @@ The message that ``retry`` publishes is held back, and becomes the job's payload
 that records the failure. The job keeps its queue, priority, deadline and timeout unless the retry
 changes them, so that what an operator has done to them holds.
 
-Celery counts the retries, in the header ``retries``. A stored message has that number minus the
-attempts that its job has used, and each attempt adds those back. A requeue resets the attempts, and
-so gives the task fresh retries.
+Celery counts the retries in the header ``retries``. A stored message has that number minus the
+attempts that its job has used, and ``count_retries`` adds those back. For example, after two
+retries the stored header is usually still 0, and the task sees 0 + 2. A requeue resets the
+attempts, and so gives the task fresh retries.
 """
 
 from datetime import timedelta
@@ -28,7 +29,7 @@ from backwave_django.jobs.runtime.context import JobContext
 
 def count_retries(message: Message, *, attempts: int) -> int:
     """Return ``request.retries`` after a job has used so many ``attempts`` for retries."""
-    # After a requeue, the header may lack more attempts than the job has used.
+    # The stored header can be negative, and so can the sum once a requeue has reset the attempts.
     return max(int(message.headers.get("retries") or 0) + attempts, 0)
 
 
@@ -42,7 +43,8 @@ def build_request(task: Any, message: Message, ctx: JobContext) -> Any:
         headers["eta"] = ctx.due_at.isoformat()
         headers["parent_id"] = message.headers.get("parent_id") or message.headers.get("id")
     request = message.to_celery_request(task, ctx.job_id, **headers)
-    # Any other run since the message was stored has crashed, or ended without using an attempt.
+    # The message counts as redelivered if an earlier run has already had it. That shows as more
+    # earlier runs than the retries and the ``unused_runs`` from before this message account for.
     request.delivery_info["redelivered"] |= job.run - 1 > attempts + message.unused_runs
     return request
 

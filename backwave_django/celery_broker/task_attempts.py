@@ -2,13 +2,17 @@
 
 Celery's tracer publishes the next steps, stores the result and counts the chord, one after the
 other. A kill in between would lose a step, and another attempt would double one. So these messages
-are held back, and one transaction writes them with the result and a mark. An attempt or observer
-that finds the mark has nothing left to do.
+are held back, and one transaction writes them with the result and a *marker*, a row that says that
+the task has ended. An attempt or observer that finds the marker has nothing left to do.
 
 The messages of ``retry`` and ``replace`` are held too. Celery publishes them and then raises, so a
 task's own ``transaction.atomic()`` would roll them back.
 
-``django-db`` only counts the ends of a chord's members, so here a requeued member is counted once.
+A *hook* is project code that Celery calls around a task, such as a ``task_prerun`` receiver. One
+hook may begin a transaction that another ends, so writes of results can be postponed until then.
+
+The ``django-db`` result backend counts each end of a chord's member, so it would count a requeued
+member twice. ``_count_chord_member_once`` replaces that counting.
 """
 
 import sys

@@ -72,7 +72,8 @@ class CeleryTaskRunner:
         """
         task = self._task
         request = build_request(task, message, ctx)
-        # Only here are they decoded, whatever their serializer is.
+        # Mask the arguments that a custom ``argsrepr`` hides in the job's log. This happens here,
+        # because only ``request`` has them decoded, whatever their serializer is.
         if hidden := message.list_hidden_arguments(request):
             log = current_log.get()
             assert log is not None, "each attempt has a log"
@@ -96,7 +97,8 @@ class CeleryTaskRunner:
     ) -> set[str]:
         """Return the stored keys that mark this task as revoked or as already ended.
 
-        Most jobs of a backlog need no query, because a revocation cancels the jobs that it finds.
+        ``revoke`` cancels the jobs that exist, and leaves a marker for those that arrive later. So
+        most jobs of a backlog need no query.
         """
         job = ctx.leased
         stamps = message.revocation_keys_for_stamps()

@@ -3,6 +3,10 @@
 Celery fails only some of them. The others would stay pending for ever, and so would the chords that
 wait for them. A *canvas* is a chain, a group or a chord. These failures are not final: if the
 task that has failed is requeued, ``requeues`` takes them back.
+
+A chord runs its *body* after all *members* of its *header*. An *errback* is a task that Celery
+calls after a failure. One failure can reach an errback by several routes, so a *marker*, a row with
+only a key, records that the errback has been called.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -82,7 +86,11 @@ def _iter_tasks_of_steps(
 
 
 def _iter_tasks(signature: Any, place: dict[str, Any] | None, app: Any) -> Iterator[Context]:
-    """Yield the tasks of a signature. ``place`` is ``None`` unless it comes last in its canvas."""
+    """Yield a request for each task of a signature.
+
+    ``place`` has the ``PLACE_OPTIONS`` that the signature inherits from the enclosing canvas. Only
+    the last step inherits them, so it is ``None`` for the earlier ones.
+    """
     signature = maybe_signature(signature, app=app)
     options = signature.options
     if place is not None:

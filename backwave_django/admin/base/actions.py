@@ -3,6 +3,8 @@
 ``RowActionsAdmin`` checks the permission, shows a confirmation page, acts only on a confirmed POST,
 and reports the result. It rolls the action back if another user acted on the same row after the
 confirmation page was shown. A form that is sent twice acts once.
+
+A *target* is the object that an action works on, such as a queue or a selection of jobs.
 """
 
 import json
@@ -153,8 +155,9 @@ class Action[Target](Struct, frozen=True, kw_only=True):
     ``ActionMessage``. If it raises a ``UsageError``, the form shows that error. ``applies_to``
     decides whether the action is offered. ``run`` must detect a target that has changed since then.
 
-    ``conflicts_with(entry, message)`` decides whether a change that somebody has made since the
-    confirmation page was shown undoes this action, whose result would be ``message``.
+    ``conflicts_with(entry, message)`` is asked about each audit log entry that another action has
+    written for the row since the confirmation page was shown. If it returns true, this action,
+    which has just returned ``message``, is rolled back.
     """
 
     name: str
@@ -362,8 +365,9 @@ class RowActionsAdmin(ReadOnlyAdmin):
         )
         seen = parse_audit_log_id(request.POST.get(NEWEST_LOG_ID_FIELD, ""))
         form = action.form(None if seen is None else request.POST, target=target, request=request)
-        # A form with a mistake still has the values that its user first saw. But its own earlier
-        # action, with other values, is no news to them.
+        # ``seen`` is the newest audit log entry that the user knows of. Later ones may conflict.
+        # A form that is shown again keeps it, because its values still date from then. But if the
+        # user has already sent this form with other values, that action must not be a conflict.
         if seen is None:
             seen = newest_audit_id
         else:

@@ -1,6 +1,8 @@
-"""The lists of the admin.
+"""The base class of the admin's long lists, and the lists of the audit log and of workflows.
 
-They read pages by key, without COUNT, OFFSET or DISTINCT.
+They use keyset pagination: a *cursor* in the URL has the sort key of the row at which a page
+starts, so no page needs COUNT, OFFSET or DISTINCT. A search that no index serves *scans*: it reads
+the rows in order, one bounded range per statement, until the page is full or its time is up.
 """
 
 import re
@@ -90,9 +92,9 @@ class KeysetChangeList(ChangeList):
     page: Page
 
     def get_sort_segments(self) -> Sequence[Segment]:
-        """Return the sort order of the list, as one or more ``Segment``.
+        """Return the sort order of the list. By default, the newest row comes first.
 
-        Default: newest first.
+        Each ``Segment`` is a part of the list that one index returns in order.
         """
         return (Segment(columns=("id",), descending=True),)
 
@@ -307,7 +309,7 @@ class WorkflowChangeList(KeysetChangeList):
         )
 
     def get_results(self, request: HttpRequest) -> None:
-        """Read one page, with the job counts and the gatherers of its workflows."""
+        """Read one page, with each workflow's job counts and the job that gathered it, if any."""
         super().get_results(request)
         ids = [row.pk for row in self.page.rows]
         counts = monitor.count_workflow_jobs_by_state(ids)

@@ -14,14 +14,18 @@ from django.contrib.admin.sites import AdminSite
 from django.http import HttpRequest, HttpResponseBase
 from django.utils.translation import gettext as _
 
-#: A message would not do, because the login page uses it up.
+#: Remembers the lost confirmation until after the login. ``django.contrib.messages`` would not do,
+#: because the login page would consume the message.
 _COOKIE: Final = "backwave_unconfirmed"
 
 type View = Callable[..., HttpResponseBase]
 
 
 def report_lost_confirmations(view: View, site: AdminSite, *, form_field: str) -> View:
-    """Wrap a view of the site. A POST with ``form_field`` is a confirmation."""
+    """Wrap an admin view so that it shows the warning once the user has logged in again.
+
+    A POST counts as a confirmation if it has ``form_field``.
+    """
 
     @wraps(view)
     def wrapper(request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponseBase:

@@ -28,9 +28,9 @@ from backwave_django.admin.base.permissions import APP_LABEL, is_in_tenant
 from backwave_django.conf import get_config
 from backwave_django.core.errors import StoreUnavailable
 
-#: A browser removes these from a path, even if they are percent-encoded.
+#: A row's key may be "." or "..", which a browser removes from a path even if percent-encoded.
 _DOT_SEGMENTS: Final = frozenset({".", ".."})
-#: Django's ``quote`` never produces this, because it escapes each underscore.
+#: Stands for a dot in those keys. Django's ``quote`` escapes underscores, so it never produces this.
 _QUOTED_DOT: Final = "_2E"
 
 
@@ -67,8 +67,9 @@ def unquote_key(text: str) -> str:
 def demote_outage_to_warning(record: logging.LogRecord) -> bool:
     """Filter ``django.request``, so that a live update during an outage is only a warning.
 
-    Django mails each failed request to ``ADMINS``, and an open page keeps repeating its request. No
-    view can prevent that, because the request already fails when its session is loaded.
+    Django mails each failed request to ``ADMINS``, and an open page keeps polling for updates. So a
+    database outage would cause a flood of mails. No view can prevent that, because the request
+    already fails when its session is loaded.
     """
     error = record.exc_info[1] if record.exc_info else None
     headers = getattr(getattr(record, "request", None), "headers", {})

@@ -46,7 +46,8 @@ _KEPT_FOR: Final = timedelta(days=30)
 class _Result(Struct, frozen=True):
     """Where an action has sent its user, and the level and text of each message.
 
-    ``url`` is empty for the form's own URL, whose filters may name a customer who is being erased.
+    An empty ``url`` stands for the form's own URL. That one is not stored, because its filters may
+    name a customer whose data is being erased.
     """
 
     url: str
@@ -64,7 +65,10 @@ def _read_token(request: HttpRequest) -> UUID | None:
 
 
 def newest_audit_id_of_form(request: HttpRequest) -> int:
-    """Return how far the audit log had got when this form last acted with other values, or 0."""
+    """Return the audit log's newest ID as of this form's last action, or 0 if it has not acted.
+
+    One form can act several times, if the user goes back and sends it with other values.
+    """
     if (token := _read_token(request)) is None:
         return 0
     earlier = _query_submissions().filter(token=token)
@@ -118,7 +122,9 @@ def _respond_and_keep_result(
     try:
         response = respond()
     except Exception:
-        # If the database is the cause, the row stays without a result, which means the same.
+        # If the audit log shows that the action has changed something, a repeated request must not
+        # act again. Otherwise, delete the row so that it can. If the database is down, the row
+        # stays without a result, which a repeated request also reports as an unknown result.
         with suppress(DatabaseError, InterfaceError, StoreUnavailable):
             name = operations.actor_for(request.user).name
             if filter_audit_log(pk__gt=newest_before, actor_name=name).exists():

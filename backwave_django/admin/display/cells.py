@@ -132,21 +132,24 @@ def format_exact_time(moment: datetime) -> str:
 def format_attempt_number(job: Job) -> str:
     """Return a job's current attempt and its maximum, such as ``2/5``.
 
-    An attempt that has not begun is marked, so that the last one does not look used up.
+    A waiting job shows ``next: 5/5``, so that its last attempt does not look used up.
     """
     if not job.run:
         return EMPTY_CELL
     ended_without_success = job.terminal_at is not None and job.state != JobState.SUCCEEDED
     number = job.spent if ended_without_success else job.spent + 1
     if job.state == JobState.CANCELLED and not (job.spent and job.fingerprint):
-        number += 1  # It was cancelled during an attempt, which that does not use up.
+        number += 1  # It was cancelled during an attempt, which ``spent`` does not count.
     text = f"{number}/{job.max_attempts}" if _is_maximum_relevant(job) else str(number)
     is_waiting = job.terminal_at is None and job.state != JobState.LEASED
     return _("next: %(attempt)s") % {"attempt": text} if is_waiting else text
 
 
 def _is_maximum_relevant(job: Job) -> bool:
-    """Return whether a job has a maximum that would promise no attempt that will not come."""
+    """Return whether to show a job's maximum number of attempts.
+
+    It is left out where it would mislead: ``1/8`` suggests more attempts, even if the job gave up.
+    """
     if not job.max_attempts or job.max_attempts >= MAX_ATTEMPTS:
         return False
     if job.spent >= job.max_attempts:

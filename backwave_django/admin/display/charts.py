@@ -111,7 +111,8 @@ def activity_chart(history: AttemptHistory, marks: Sequence[ChartMarker]) -> Cha
     for mark, note in zip(marks, notes, strict=True):
         x = (mark.at - history.total.at) / history.span.step * BAR_PITCH
         bars.append(make_bar((x, 0), (history.span.steps / 50, CHART_HEIGHT), "mark", note))
-    # A side that was enlarged has no label, because readers would take the label for a count.
+    # The scale has a line at zero, and one at the peak of each side. A side that was enlarged gets
+    # none, because readers would take its label for a count.
     sides = ((max_succeeded, above, -scale), (max_failed, below, scale))
     levels = {
         zero_line + count * unit: format_number(count)
@@ -266,7 +267,7 @@ def _format_run_count(number: int, failed: int) -> str:
     return text % {"number": format_number(number), "failed": format_number(failed)}
 
 
-#: The strip of a day has a bar for each quarter of an hour.
+#: The chart of upcoming runs covers a day, with a bar for each quarter of an hour.
 QUARTER_HOUR: Final = timedelta(minutes=15)
 QUARTER_HOURS_PER_DAY: Final = 96
 HOURS_PER_DAY: Final = 24

@@ -214,7 +214,8 @@ def make_box(
 ) -> DiagramBox:
     """Return a box.
 
-    ``position`` is its x, y and width, and ``labels`` its icon, label and title.
+    ``position`` is its x, y and width, ``kind`` its CSS class, and ``labels`` its icon, label and
+    title.
     """
     x, y, width = position
     return DiagramBox(

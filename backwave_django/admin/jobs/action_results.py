@@ -1,4 +1,11 @@
-"""The messages that tell a user what an action has done to the selected jobs."""
+"""The messages that tell a user what an action has done to the selected jobs.
+
+An operation returns an ``ActionAnswer`` for each job, and ``describe_results`` turns those into one
+message. The ``mention_*`` functions add the jobs for which there is no answer.
+
+An action can also reach a job's *dependents*, which wait for it, its *parts*, which it has enqueued
+with ``ctx.gather``, and its *gatherers*, of which it is a part.
+"""
 
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
@@ -167,7 +174,7 @@ def mention_skipped_jobs(
 
 
 def mention_dropped_jobs(message: ActionMessage, target: JobSelection) -> ActionMessage:
-    """Add to a result how many of the jobs that its confirmation counted are no longer there."""
+    """Add to a result how many jobs were deleted or stopped matching since the confirmation."""
     if not (number := target.dropped_count):
         return message
     text = ngettext(

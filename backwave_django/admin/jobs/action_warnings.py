@@ -2,7 +2,9 @@
 
 Most take a ``JobSelection``, called ``target``. ``target.selection`` is ``None`` if the user picked
 the jobs one by one. ``target.kinds`` counts the jobs by their properties, such as having a unique
-key or saved steps, which lets a warning skip its query if no job can be affected.
+key or saved steps, which lets a warning skip its query if no job can be affected. For jobs that
+were picked one by one, it lacks ``is_parent``, ``has_saved`` and ``has_at_most_once``, so a
+warning that depends on those always runs its query.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -49,8 +51,6 @@ def warn_jobs_cannot_start(target: JobSelection) -> Iterator[str]:
 
 def warn_of_at_most_once_jobs(target: JobSelection) -> Iterator[str]:
     """Yield warnings about the ``at_most_once`` jobs and parts whose work may already be done."""
-    # For jobs that were picked one by one, ``kinds`` does not record ``has_at_most_once`` or
-    # ``has_saved``, so the database must be asked.
     is_listed = target.selection is None
     may_have_any = is_listed or any(kind.has_at_most_once for kind in target.kinds)
     if may_have_any and (started := find_started_at_most_once(target.job_ids)):
@@ -60,7 +60,7 @@ def warn_of_at_most_once_jobs(target: JobSelection) -> Iterator[str]:
 
 
 def warn_of_at_most_once_members(workflow: monitor.WorkflowDetail) -> Iterator[str]:
-    """Yield warnings about the jobs that a retry or a restart may start a second time."""
+    """Yield warnings about the ``at_most_once`` jobs that a workflow's retry or restart repeats."""
     if started := monitor.find_started_at_most_once_members(workflow.record.id):
         yield monitor.describe_started_at_most_once(len(started))
     members = monitor.read_workflow_job_ids(workflow.record.id)
@@ -108,7 +108,7 @@ def warn_dependents_requeued(target: JobSelection) -> Iterator[str]:
 
 
 def warn_of_gatherers(target: JobSelection) -> Iterator[str]:
-    """Yield a note about the jobs that have died of the selected parts."""
+    """Yield a note about the jobs that failed because the selected jobs, their parts, failed."""
     if number := len(target.gatherers):
         text = ngettext(
             "%(count)s job died of these parts, and goes on only if you include it: %(names)s.",

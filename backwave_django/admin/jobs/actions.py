@@ -86,7 +86,8 @@ def _count_applicable(name: str, target: JobSelection) -> int:
         return count - len(closed | target.stopped_steps.keys())
     if name == "rerun" or target.selection is not None:
         return count - len(closed)
-    # The jobs that were picked one by one are loaded, so this needs no ``run_now_skips``.
+    # What remains is "run now" on jobs that were picked one by one. It applies to those that are
+    # not yet due and not in a wait. They are loaded, so this needs no ``run_now_skips``.
     now = monitor.database_clock()
     later = [job for job in target.jobs if job.state == JobState.SCHEDULED and job.due_at > now]
     monitor.prefetch_open_waits(later)

@@ -1,7 +1,11 @@
 """The list of jobs: exactly the matching jobs, at a cost that does not grow with the table.
 
 A *segment* is a part of the list that one index returns in order. The scheduled jobs have three
-tabs, called *timings*: due, delayed and retrying.
+tabs, called *timings*: due, delayed and retrying. For a condition that no index serves, the list
+*scans*: it reads the jobs in order until the page is full or its time is up.
+
+``JobChangeList`` parses the URL into the conditions ``wanted``, and reads one page of jobs. Its
+public properties give the template its tabs, filters and notes.
 """
 
 from collections.abc import Mapping, Sequence
@@ -258,7 +262,7 @@ class JobChangeList(KeysetChangeList):
         self.skipped_note = describe_skipped_masked_arguments(search_filter.skipped)
         # If the scan ran out of time, and only the search and the tab narrow the list, fill the
         # page with the jobs whose unique key or type matches. Indexes find those at any age.
-        # ``named`` is set if the user's search also covers those two columns.
+        # ``named`` is set if the term is from the search box, which also finds keys and types.
         if page.stopped and self.wanted.named and {*self.wanted.texts} <= {"search", "state"}:
             rows = self.queryset.filter(search_term_condition(self.term))
             free_rows = self.page_size - len(page.rows)

@@ -1,4 +1,9 @@
-"""The page of one job: its facts, the reasons for its state, and its attempts."""
+"""The page of one job: its facts, the reasons for its state, and its attempts.
+
+``monitor.read_job`` reads the data, and ``JobPageBuilder`` formats it for the template. Arguments,
+outputs, error messages and logs are *sensitive*: only users with that permission see them, and even
+then with the job's secrets masked.
+"""
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
@@ -100,7 +105,7 @@ class DependencyRow(Struct, frozen=True):
     name: str
     url: str | None
     badge: object
-    #: Whether the dependency is still to be settled.
+    #: Whether the parent's end has yet to be applied to the child, by scheduling or cancelling it.
     open: bool
 
 
@@ -365,6 +370,7 @@ class JobPageBuilder:
         )
 
     def _link_to_call(self, call: SharedCall, *, is_running: bool = False) -> object:
+        """Link to the other jobs of a batch call, and to its leader, the job that has the log."""
         text = ngettext("Ran with %(count)d other", "Ran with %(count)d others", call.others)
         if is_running:
             text = ngettext("Runs with %(count)d other", "Runs with %(count)d others", call.others)
@@ -434,7 +440,7 @@ def render_step_result(step: monitor.DurableStepView, secrets: JobSecrets) -> st
     prefix = step.result
     if prefix in {"", "null"}:
         return ""
-    # A number is passed as one, because a name such as "tokens" masks a string but not a count.
+    # Convert digits to an ``int``, because a name such as "tokens" masks a string but not a count.
     if is_secret(step.name, int(prefix) if prefix.isdecimal() else prefix):
         return MASK
     if len(prefix) < MAX_RESULT_PREVIEW_CHARS:

@@ -1,4 +1,8 @@
-"""The jobs that an action is about: one, those selected in a list, or all that the list shows."""
+"""The jobs that an action is about: one, those selected in a list, or all that the list shows.
+
+A ``JobSelection`` lasts for one request. The confirmation page, its form and its warnings all ask
+it about the jobs, so it caches the results that need a query.
+"""
 
 # Without this, defining the classes below would load the lazy names in their annotations.
 from __future__ import annotations
@@ -71,7 +75,10 @@ class BoundedJobIds:
 
 
 class JobSelection(Struct, frozen=True, dict=True):
-    """The jobs chosen for an admin action. ``kinds`` counts them; ``jobs`` has the first ones.
+    """The jobs chosen for an admin action. ``jobs`` has the first ones.
+
+    ``kinds`` counts all of them by their properties, such as type, state and having a unique key.
+    That lets a method skip its query if no job can be affected.
 
     ``selection`` is set if the user chose all jobs that match the conditions ``filter_values``.
     ``job_ids`` has up to ``MAX_JOBS_PER_ACTION`` of those, and ``has_more`` tells whether further
@@ -128,7 +135,10 @@ class JobSelection(Struct, frozen=True, dict=True):
 
     @cached_property
     def stopped_steps(self) -> dict[UUID, WorkflowMark]:
-        """The ended jobs that a requeue skips, with the marks of their workflows."""
+        """The ended jobs that a requeue skips, because their workflows were cancelled or restarted.
+
+        Each job's ``WorkflowMark`` says which of the two happened.
+        """
         if not any(kind.has_workflow and kind.state in REQUEUEABLE_STATES for kind in self.kinds):
             return {}
         return find_stopped_steps(self._list_ids_in_states(REQUEUEABLE_STATES))
@@ -196,7 +206,7 @@ class JobSelection(Struct, frozen=True, dict=True):
 
     @cached_property
     def gatherers(self) -> list[UUID]:
-        """The other jobs that have died of these jobs, which are their parts."""
+        """The other jobs that failed because they had gathered these jobs, and these failed."""
         if self.selection is not None and not any(kind.is_parent for kind in self.kinds):
             return []
         return sorted(find_gatherers(self.ids_of_open_owners))

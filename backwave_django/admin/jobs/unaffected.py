@@ -1,6 +1,7 @@
 """The jobs that are in the right state for an action, but that it would not change.
 
-They would inflate its count, and a repeated action would never get past them.
+One request acts on a limited number of jobs, so the user may have to repeat an action. Unless such
+jobs are left out, they inflate its count, and each repetition takes the same first jobs again.
 """
 
 from collections.abc import Mapping
@@ -29,8 +30,8 @@ def move_skips(*, queue: str | None, priority: int | None) -> Q:
 class MoveProgress:
     """The queue and priority of a user's last move in this list, if more jobs were left to move.
 
-    A confirmation page counts its jobs before the user has chosen these values. Without them, it
-    would count the jobs that have just been moved again.
+    A confirmation page counts its jobs before the user has chosen the new queue and priority. So
+    the session remembers the last ones, and the next page leaves out the jobs that have them.
     """
 
     def __init__(self, request: HttpRequest) -> None:

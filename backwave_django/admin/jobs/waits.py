@@ -55,7 +55,7 @@ def _find_pending_wait(target: JobSelection, typed_name: str, *kinds: WaitKind) 
 
 
 class _WaitForm(ActionForm):
-    """A form about one wait of a job, which tells a latecomer who has ended that wait."""
+    """A form about one wait of a job. If another operator has ended that wait, it says who."""
 
     # The browser's own message about an empty field would not offer ``null``.
     use_required_attribute = False
@@ -66,7 +66,10 @@ class _WaitForm(ActionForm):
         self._request = request
 
     def offer_names(self, names: Sequence[str]) -> None:
-        """Make the name a choice. One that was sent stays, so that no other takes its place."""
+        """Turn the name field into a menu of ``names``.
+
+        A submitted name stays in it even if its wait is over, or the browser would select another.
+        """
         sent = [self.data["name"]] if self.data.get("name") else []
         choices = [(name, name) for name in dict.fromkeys([*names, *sent])]
         self.fields["name"].widget = forms.Select(choices=choices)
@@ -157,7 +160,7 @@ class SendEventForm(_WaitForm):
             raise forms.ValidationError({"choice": str(error)}) from None
 
     def _read_value(self) -> object:
-        """Return the value of the JSON. An error suggests none, as only the job knows its sense."""
+        """Parse the JSON. Errors give no sample value, because only the job knows its meaning."""
         if not (text := self.cleaned_data["value"]):
             problem = _("Enter the value that the job gets. To send none, type null.")
             raise forms.ValidationError({"value": problem})
@@ -179,7 +182,7 @@ class EndWaitForm(_WaitForm):
 
 
 def _describe_received_events(target: JobSelection) -> Iterator[str]:
-    """Tell a latecomer which events have arrived, and their values if they may see those."""
+    """Yield the events that the job has already got, with their values if the user may see them."""
     job = target.jobs[0]
     steps = monitor.read_saved_steps(job, clock=monitor.database_clock()).steps
     received = [step for step in steps if step.is_wait and step.result]
