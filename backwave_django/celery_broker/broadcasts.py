@@ -92,9 +92,8 @@ def _run_new_commands(app: Any, handled_keys: set[str]) -> None:
     # Forget the commands whose rows have been deleted.
     handled_keys.intersection_update(names)
     accepted = serialization.prepare_accept_content(app.conf.accept_content)
-    for name, value in sorted(
-        tables.read_stored_values([key for key in names if key not in handled_keys]).items()
-    ):
+    new_commands = tables.read_stored_values([key for key in names if key not in handled_keys])
+    for name, value in sorted(new_commands.items()):
         handled_keys.add(name)
         command = serialization.loads(*kombu_json.loads(value), accept=accepted)
         if is_addressed_to(HOSTNAME, command):

@@ -141,7 +141,12 @@ def _show_stack_in_sentry(history: JobHistory) -> None:
 def _report_revoked(request: Any, event: OutcomeEvent) -> None:
     is_expired = event.cause is Cause.EXPIRED
     is_terminated = event.cause is Cause.OPERATOR and event.run is not None
-    reason = "expired" if is_expired else "terminated" if is_terminated else "revoked"
+    if is_expired:
+        reason = "expired"
+    elif is_terminated:
+        reason = "terminated"
+    else:
+        reason = "revoked"
     signum = _read_termination_signal(event) if is_terminated else None
     request._announce_revoked(reason, is_terminated, signum, is_expired)  # noqa: SLF001 - as a worker does
     tables.delete_value(revocation_key(request.id))  # Without this, nobody could requeue the job.

@@ -71,10 +71,11 @@ def publish(message: Message, queue: str, options: BrokerOptions) -> None:
         registry.load()  # Without its module, the job would not count against its rate limit.
         job_type = get_task_job_type(name)
     app = primary_celery_app() if job_type is None else job_type.task.app
-    step = current_task_attempt.get()
+    attempt = current_task_attempt.get()
+    task_id = message.headers["id"]
     # A task that sends itself again, as for a retry, keeps its arguments hidden.
-    if step is not None and (step.request.id, step.request.type) == (message.headers["id"], name):
-        message = message.with_custom_reprs_from(step.request.request_dict)
+    if attempt is not None and (attempt.request.id, attempt.request.type) == (task_id, name):
+        message = message.with_custom_reprs_from(attempt.request.request_dict)
     job = _build_job_from_message(
         job_type or _make_placeholder_job_type(name),
         message,
@@ -82,23 +83,23 @@ def publish(message: Message, queue: str, options: BrokerOptions) -> None:
         app,
         options,
     )
-    if step is not None and step.try_defer_message(job, message):
+    if attempt is not None and attempt.try_defer_message(job, message):
         return
     note_enqueue([job])
     patch_result_backend(app.backend)
     try:
         # What a task sends as it ends must be committed with its result, whatever the option says.
-        if options.publishes_outside_transaction(name) and not (step and step.is_ending):
+        if options.publishes_outside_transaction(name) and not (attempt and attempt.is_ending):
             call_outside_transaction(partial(insert_jobs, [job]))
         else:
             warn_if_in_other_database_transaction(job.wire_name)
             call_outside_event_loop(partial(_insert_with_reconnect, job))
-            if step is not None:
-                step.last_sent_job_id = job.id
+            if attempt is not None:
+                attempt.last_sent_job_id = job.id
                 # One of the task's hooks has begun this transaction, and may still roll it back.
-                if step.is_in_hook_transaction and step.postponed_backend_calls is not None:
-                    step.postponed_backend_calls.append(partial(_reinsert_if_rolled_back, job))
-            record_uncommitted_task(message.headers["id"])
+                if attempt.is_in_hook_transaction and attempt.postponed_backend_calls is not None:
+                    attempt.postponed_backend_calls.append(partial(_reinsert_if_rolled_back, job))
+            record_uncommitted_task(task_id)
     except StoreUnavailable as error:  # Callers of Celery catch this class.
         raise OperationalError(str(error)) from error
 

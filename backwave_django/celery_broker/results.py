@@ -126,14 +126,14 @@ def _mark_result_now_or_after_hooks(
     The call is postponed if a task hook has a transaction open.
     """
     call = partial(original, task_id, *args, **kwargs)
-    step = get_running_attempt(task_id)
+    attempt = get_running_attempt(task_id)
     if (
-        step is None
-        or step.postponed_backend_calls is None
-        or not (step.is_in_hook_transaction or is_autocommit_off())
+        attempt is None
+        or attempt.postponed_backend_calls is None
+        or not (attempt.is_in_hook_transaction or is_autocommit_off())
     ):
         return call()
-    return step.postponed_backend_calls.append(call)
+    return attempt.postponed_backend_calls.append(call)
 
 
 def _mark_as_done_with_follow_ups(
@@ -141,14 +141,14 @@ def _mark_as_done_with_follow_ups(
 ) -> None:
     """Store a task's success. If it has follow-ups, enqueue them in the same transaction."""
     call = partial(original, task_id, *args, **kwargs)
-    step = get_running_attempt(task_id)
-    if step is None or not step.has_returned or step.sent_retry is not None:
+    attempt = get_running_attempt(task_id)
+    if attempt is None or not attempt.has_returned or attempt.sent_retry is not None:
         call()
-    elif step.has_next_steps:
-        step.commit_result_and_messages(call)
+    elif attempt.has_next_steps:
+        attempt.commit_result_and_messages(call)
     else:
         # If nothing in this attempt will read the result, the pump may store it later.
-        token = _is_storing_final_result.set(not _has_success_hooks(step.request))
+        token = _is_storing_final_result.set(not _has_success_hooks(attempt.request))
         try:
             call()
         finally:
@@ -159,8 +159,8 @@ def _mark_as_failure_and_note_it(
     original: Callable[..., Any], task_id: str, *args: Any, **kwargs: Any
 ) -> None:
     original(task_id, *args, **kwargs)
-    if (step := get_running_attempt(task_id)) is not None:
-        step.has_reported_failure = True
+    if (attempt := get_running_attempt(task_id)) is not None:
+        attempt.has_reported_failure = True
 
 
 def _has_success_hooks(request: Any) -> bool:
@@ -206,18 +206,18 @@ def _store_state_and_report_progress(
     A custom state is committed at once, and shown as job progress.
     """
     call = partial(original, task_id, result, state, *args, **kwargs)
-    step = get_running_attempt(task_id)
-    if step is None:
+    attempt = get_running_attempt(task_id)
+    if attempt is None:
         return call()
-    step.has_stored_failure = state == states.FAILURE
-    step.stored_result = result
+    attempt.has_stored_failure = state == states.FAILURE
+    attempt.stored_result = result
     if state in states.READY_STATES | {states.RETRY}:
         return call()
-    if step.has_begun:
+    if attempt.has_begun:
         meta = result if isinstance(result, dict) else {}
         done = _to_int_or_none(meta.get("current", meta.get("done")))
         total = _to_int_or_none(meta.get("total"))
-        step.ctx.progress(done or 0, total, meta.get("description") or state)
+        attempt.ctx.progress(done or 0, total, meta.get("description") or state)
     # The task's own transaction may have locked the row of another backend, such as django-db.
     return call_outside_transaction(call) if getattr(backend, "is_backwave", False) else call()
 

@@ -225,8 +225,8 @@ current_task_attempt: Final[ContextVar[TaskAttempt | None]] = ContextVar(
 
 def get_running_attempt(task_id: object) -> TaskAttempt | None:
     """Return the Celery attempt that is running here if it has this task ID, or ``None``."""
-    step = current_task_attempt.get()
-    return step if step is not None and step.request.id == task_id else None
+    attempt = current_task_attempt.get()
+    return attempt if attempt is not None and attempt.request.id == task_id else None
 
 
 def _patch_chord_counting(backend: Any) -> None:

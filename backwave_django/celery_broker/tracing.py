@@ -84,11 +84,11 @@ class CeleryTaskRunner:
         if markers:
             raise Cancelled("revoked")
         patch_result_backend(task.backend)
-        step = TaskAttempt(ctx, request)
-        token = current_task_attempt.set(step)
+        attempt = TaskAttempt(ctx, request)
+        token = current_task_attempt.set(attempt)
         try:
-            info = step.trace_then_run_deferred_calls(partial(self._run_tracer, request))
-            return finish_attempt(step, message, info)
+            info = attempt.trace_then_run_deferred_calls(partial(self._run_tracer, request))
+            return finish_attempt(attempt, message, info)
         finally:
             current_task_attempt.reset(token)
 
@@ -168,30 +168,30 @@ def _wrap_task_function(task: Any, run: Callable[..., Any]) -> Callable[..., Any
 
     @wraps(run)
     def guarded(*args: Any, **kwargs: Any) -> Any:
-        step = current_task_attempt.get()
-        if step is None or step.has_begun or step.request.task is not task:
+        attempt = current_task_attempt.get()
+        if attempt is None or attempt.has_begun or attempt.request.task is not task:
             return run(*args, **kwargs)
-        step.has_begun = True
+        attempt.has_begun = True
         call = partial(_call_and_exit_if_forked, partial(run, *args, **kwargs))
-        seconds = get_time_limits(task, step.request.time_limits).soft
+        seconds = get_time_limits(task, attempt.request.time_limits).soft
         if seconds and not is_test_harness_active():
-            announce = partial(step.request.on_timeout, True, seconds)  # noqa: FBT003 - Celery's
+            announce = partial(attempt.request.on_timeout, True, seconds)  # noqa: FBT003 - Celery's
             call = partial(run_with_soft_time_limit, call, seconds, announce)
         try:
-            value = step.call_and_close_open_transaction(
-                partial(run_interruptible_by_revoke, call, step.ctx)
+            value = attempt.call_and_close_open_transaction(
+                partial(run_interruptible_by_revoke, call, attempt.ctx)
             )
         except (RetryAfter, Snooze) as error:  # Celery would fail the task, and we would run it.
             raise UsageError(f"a Celery task cannot raise {error!r}: use self.retry()") from error
         except Exception as error:
             # This comes before Celery stores a failure and calls errbacks. A retry is no failure.
             # A task that must not start twice cannot be released, so it fails as in Celery.
-            if not (isinstance(error, TaskPredicate) or step.ctx.leased.at_most_once):
-                release_if_subprocess_was_stopped(error, step.ctx.signals)
+            if not (isinstance(error, TaskPredicate) or attempt.ctx.leased.at_most_once):
+                release_if_subprocess_was_stopped(error, attempt.ctx.signals)
             raise
-        if step.ctx.signals.timed_out or step.ctx.signals.cancel_reason == "lease_lost":
+        if attempt.ctx.signals.timed_out or attempt.ctx.signals.cancel_reason == "lease_lost":
             raise Cancelled("the attempt has already ended")
-        step.has_returned = True
+        attempt.has_returned = True
         return value
 
     return guarded

@@ -91,9 +91,8 @@ class Channel(virtual.Channel):
         )
         # Only the message of a task has both of these headers.
         if {"task", "id"} <= broker_message.headers.keys():
-            for queue in (
-                self._route_to_queues(exchange, routing_key) if exchange else [routing_key]
-            ):
+            queues = self._route_to_queues(exchange, routing_key) if exchange else [routing_key]
+            for queue in queues:
                 publish(broker_message, queue, self._options)
         elif exchange.endswith(_CONTROL_EXCHANGE_SUFFIX):
             self._handle_control_message(broker_message)

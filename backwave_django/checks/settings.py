@@ -156,6 +156,7 @@ def check_unserved_queues(config: conf.Config) -> CheckMessages:
     # The mail settings choose the queue of mail, and have a check of their own.
     job_types = [job_type for job_type in registry.all() if job_type.wire_name != MAIL_TYPE]
     unserved = [job_type for job_type in job_types if job_type.queue not in config.queues]
+    # The project's own job types and schedules that use such a queue, as opposed to Celery's.
     own = {
         job_type.wire_name: job_type.queue
         for job_type in unserved

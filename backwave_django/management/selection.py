@@ -111,9 +111,9 @@ def _run_action_on_matching_jobs(
         _print_matching_schedules(command, conditions)
     if action == "requeue" and conditions.state is JobState.SUCCEEDED:
         raise CommandError(results.ADVICE_BY_RUN_ACTION["rerun"])
-    rerun_ids = (
-        _plan_and_describe_rerun(command, selection.ids(), options) if action == "rerun" else []
-    )
+    rerun_ids: list[UUID] = []
+    if action == "rerun":
+        rerun_ids = _plan_and_describe_rerun(command, selection.ids(), options)
     if options["dry_run"]:
         notes = _build_requeue_warnings(selection, action_options) if action == "requeue" else []
         notes += _describe_closed_owners(action, selection)
@@ -193,9 +193,8 @@ def _select_jobs_by_conditions(
         conditions = _parse_job_conditions(command, raw_conditions)
         states = operations.target_states(action, conditions.state)
         # A real deletion cancels the waiting jobs first, so a dry run must list them too.
-        states |= (
-            CANCELLABLE_STATES if options["dry_run"] and options.get("include_waiting") else set()
-        )
+        if options["dry_run"] and options.get("include_waiting"):
+            states |= CANCELLABLE_STATES
         selection = monitor.MatchingJobs(conditions, states=states)
     except InvalidOption as error:
         raise CommandError(

@@ -72,15 +72,17 @@ def guess_filter_for_term(term: str) -> str:
     is_row = colon and label in {model._meta.label_lower for model in apps.get_models()}  # noqa: SLF001 - documented
     # The name of a job type may look like a row too.
     is_about = is_row and registry.declared(strip_invisible(term)) is None
-    condition = "tag" if "=" in term else "about" if is_about else ""
-    # So may a unique key or the name of a wait, which the ordinary search finds.
-    if not condition or _job_ids_by_unique_key_or_wait(term).exists():
+    is_tag = "=" in term
+    # A unique key or the name of a wait may look like either, and the ordinary search finds those.
+    if not (is_tag or is_about) or _job_ids_by_unique_key_or_wait(term).exists():
         return ""
-    if condition == "about" and find_named_owner(term):
+    if is_tag:
+        return "tag"
+    if find_named_owner(term):
         # If jobs are about this owner too, their list links to the jobs that it owns.
         jobs = Job.objects.using(get_config().database)
         return "about" if jobs.filter(about=normalize_about_query(term)).exists() else "owner"
-    return condition
+    return "about"
 
 
 def search_term_condition(term: str) -> Q:

@@ -90,10 +90,9 @@ def activity_chart(history: AttemptHistory, marks: Sequence[ChartMarker]) -> Cha
     max_failed = max(runs.failed for runs in history.periods)
     # These are the counts that fit above and below the zero line. An empty side gets no room, and a
     # side that is much smaller than the other is enlarged.
-    above, below = (
-        peak and max(peak, max(max_succeeded, max_failed) // MAX_AXIS_RATIO + 1)
-        for peak in (max_succeeded, max_failed)
-    )
+    min_side = max(max_succeeded, max_failed) // MAX_AXIS_RATIO + 1
+    above = max(max_succeeded, min_side) if max_succeeded else 0
+    below = max(max_failed, min_side) if max_failed else 0
     scale = (CHART_HEIGHT - 2 * MIN_BAR_HEIGHT) / (above + below or 1)
     zero_line = CHART_HEIGHT - MIN_BAR_HEIGHT - below * scale if below else CHART_HEIGHT
     bars = []
@@ -113,12 +112,12 @@ def activity_chart(history: AttemptHistory, marks: Sequence[ChartMarker]) -> Cha
         bars.append(make_bar((x, 0), (history.span.steps / 50, CHART_HEIGHT), "mark", note))
     # The scale has a line at zero, and one at the peak of each side. A side that was enlarged gets
     # none, because readers would take its label for a count.
-    sides = ((max_succeeded, above, -scale), (max_failed, below, scale))
-    levels = {
-        zero_line + count * unit: format_number(count)
-        for count, extent, unit in sides
-        if count == extent
-    } | {zero_line: "0"}
+    levels: dict[float, str] = {}
+    if max_succeeded == above:
+        levels[zero_line - max_succeeded * scale] = format_number(max_succeeded)
+    if max_failed == below:
+        levels[zero_line + max_failed * scale] = format_number(max_failed)
+    levels[zero_line] = "0"
     return replace(
         _build_time_series_chart(
             history, _format_success_and_failure_counts(history.total), bars, levels

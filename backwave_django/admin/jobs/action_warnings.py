@@ -237,13 +237,8 @@ def warn_running_jobs(target: JobSelection) -> Iterator[str]:
 def warn_steps_skipped_by_cancel(target: JobSelection) -> Iterator[str]:
     """Yield a warning about the steps that the chosen jobs will skip if they are cancelled."""
     ids = [job.pk for job in target.jobs]
-    if names := sorted(
-        {
-            name
-            for step_names in monitor.read_steps_skipped_on_cancel(ids).values()
-            for name in step_names
-        }
-    ):
+    skipped_by_job = monitor.read_steps_skipped_on_cancel(ids)
+    if names := sorted({name for step_names in skipped_by_job.values() for name in step_names}):
         yield monitor.describe_skipped_steps(names[:MAX_LISTED])
     elif target.count_in_states(frozenset({JobState.LEASED})) and monitor.has_any_saved_progress(
         ids

@@ -169,10 +169,9 @@ class JobChangeList(KeysetChangeList):
         if not self.order:
             return segments
         descending = self.order.startswith("-")
-        return [
-            replace(segment, descending=descending)
-            for segment in segments[:: -1 if descending else 1]
-        ]
+        if descending:
+            segments = segments[::-1]
+        return [replace(segment, descending=descending) for segment in segments]
 
     @property
     def headers(self) -> list[Any]:
@@ -426,8 +425,7 @@ def parse_job_conditions(request: HttpRequest, *, now: datetime) -> monitor.JobC
         if conditions.setdefault(SEARCH, term) != term:
             raise InvalidOption(SEARCH, "...", _("use each condition once"))
         name_condition = search_term_condition(get_search_term(request))
+        tag_filter = {"tag": term} if "=" in term else {}
         with suppress(InvalidOption):  # Most terms are not tags.
-            name_condition |= monitor.JobConditions(
-                {"tag": term} if "=" in term else {}, now
-            ).to_q_for_state(None)
+            name_condition |= monitor.JobConditions(tag_filter, now).to_q_for_state(None)
     return monitor.JobConditions(conditions, now, timezone.get_current_timezone(), name_condition)

@@ -42,17 +42,20 @@ _UPSERTS: Final = {"update_or_create", "get_or_create", "bulk_update", "update"}
 
 def find_lost_totals(source: FunctionSource) -> Iterator[Mistake]:
     """Yield each variable that would lack the chunks of earlier attempts."""
-    empty: list[str] = []
+    accumulators: list[str] = []
     for index, statement in enumerate(source.statements):
-        empty += [name for name, value in iter_assignments(statement) if _is_empty(source, value)]
+        accumulators += [
+            name for name, value in iter_assignments(statement) if _is_start_value(source, value)
+        ]
         if not source.is_loop_of_chunks(statement):
             continue
-        for name in empty:
+        for name in accumulators:
             line = _find_growth(source, statement, name)
             may_be_cache = _is_searched(statement, name)
             # Inside the loop, a dict or a set may only hold the values of the current chunk.
             counts_in_loop = not may_be_cache and not _has_keys(statement, name)
-            readers = source.statements[index if counts_in_loop else index + 1 :]
+            first_reader = index if counts_in_loop else index + 1
+            readers = source.statements[first_reader:]
             if line and _reaches_result(source, readers, name, may_be_cache=may_be_cache):
                 yield Mistake(
                     line,
@@ -62,16 +65,17 @@ def find_lost_totals(source: FunctionSource) -> Iterator[Mistake]:
                 )
 
 
-def _is_empty(source: FunctionSource, value: ast.expr) -> bool:
+def _is_start_value(source: FunctionSource, value: ast.expr) -> bool:
     if isinstance(value, ast.Call):
         name = ast.unparse(value.func).removeprefix("collections.")
         if name in _EMPTY_COLLECTIONS or name == "defaultdict":
-            return not value.keywords and len(value.args) <= (name == "defaultdict")
+            max_args = 1 if name == "defaultdict" else 0  # That argument is only its factory.
+            return not value.keywords and len(value.args) <= max_args
         kind = source.resolve(value.func)
         is_number = kind is Decimal or kind is timedelta
         return is_number and not value.keywords and all(map(_is_constant, value.args))
     if isinstance(value, ast.Dict):
-        return all(_is_empty(source, item) for item in value.values)
+        return all(_is_start_value(source, item) for item in value.values)
     if isinstance(value, ast.List):
         return all(map(_is_constant, value.elts))
     return isinstance(value, ast.Constant) and type(value.value) in {int, float, str}

@@ -48,10 +48,8 @@ def _format_message_lines(
     for message in shown:
         text = f": {message.text}" if message.text and get_config().expose_sensitive else ""
         yield f"{message.number:,} with --message {message.code}{text}"
-    if (
-        shown
-        and (remaining_count := row.total.number - sum(message.number for message in shown)) > 0
-    ):
+    remaining_count = row.total.number - sum(message.number for message in shown)
+    if shown and remaining_count > 0:
         others = monitor.CappedCount(remaining_count, row.total.more)
         yield f"{others} with other messages, or not read"
 

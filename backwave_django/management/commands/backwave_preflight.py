@@ -66,9 +66,8 @@ class Command(DatabaseCommand):
             self.stdout.write(
                 f"An operator's limit of {key} has no rate, so a rate in the code will apply to it."
             )
-        for queue, age in sorted(
-            find_queues_losing_retention(now=monitor.database_clock()).items()
-        ):
+        retention_by_queue = find_queues_losing_retention(now=monitor.database_clock())
+        for queue, age in sorted(retention_by_queue.items()):
             text = (
                 f"No group serves queue {queue!r}, so this code deletes its finished jobs after as "
                 f"little as {monitor.format_duration(age)}. To keep them longer, list the queue "
