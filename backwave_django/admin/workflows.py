@@ -1,8 +1,8 @@
 """The pages of workflows, and their actions: retry, restart and cancel.
 
 A workflow's ``mark`` records that it was cancelled or restarted. The parts that a job enqueues with
-``ctx.gather`` form a workflow too. That job is then the ``gatherer``, and ``mark_above`` is the
-mark of the gatherer's own workflow.
+``ctx.gather`` form a workflow too. That job is then the ``gatherer``. If it works for a workflow
+that was cancelled or restarted, at any depth, ``mark_above`` is that workflow's mark.
 """
 
 from collections.abc import Callable, Iterator, Mapping

@@ -1,4 +1,9 @@
-"""The check of filters and formatters that may redact a project's logs, but not the stored ones."""
+"""Checks that a project which redacts its logs also redacts the logs that are stored with jobs.
+
+A handler's filters and formatter do not apply to the stored logs, so a value that the project hides
+elsewhere could reach the database. Any unknown filter may redact. A formatter is tested with sample
+values.
+"""
 
 import logging
 import re
@@ -41,7 +46,7 @@ _ANSI_COLOUR_PATTERN: Final = re.compile(r"\x1b\[[\d;]*m")
 
 @register_config_check
 def check_stored_logs_filtered(config: conf.Config) -> CheckMessages:
-    """Report handlers of jobs' lines that may redact them, if the stored logs have no filter."""
+    """Report the handlers that may redact what jobs log, unless the stored logs have a filter."""
     loggers = logging.root.manager.loggerDict.copy()
     if config.history != "detail" or getattr(loggers.get("backwave.stored_logs"), "filters", None):
         return

@@ -1,6 +1,11 @@
 """The points of the production checklist that settings can show, for ``check --deploy``.
 
 They have the level Info, so that they fail no pipeline that uses ``--fail-level WARNING``.
+
+Two checks look for a connection pooler. They may ask a server only if ``--database`` names it. But
+a check cannot tell "all aliases were named" from "none was", because Django passes all aliases in
+both cases. Then the first check goes by the settings alone. The second has the database tag, so
+Django runs it only if ``--database`` was passed, and it asks the servers.
 """
 
 from collections.abc import Sequence
@@ -37,7 +42,10 @@ def check_connection_reuse(**_kwargs: object) -> list[checks.CheckMessage]:
 def check_pooler_survives_cancellation(
     *, databases: Sequence[str] | None = None, **_kwargs: object
 ) -> list[checks.CheckMessage]:
-    """Name the databases behind a pooler, whose version only its administrator can read."""
+    """Name the databases behind a pooler, which may be a PgBouncer that a cancellation crashes.
+
+    We cannot read the pooler's version, because only its administrator may.
+    """
     if conf.get_setting_problems() or not (config := conf.get_config()).cancel_sql:
         return []
     named = () if _may_be_djangos_default(databases) else databases or ()

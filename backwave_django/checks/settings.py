@@ -60,7 +60,10 @@ def check_settings() -> CheckMessages:
 
 
 def _check_prefixed_settings() -> CheckMessages:
-    """Report Django settings such as ``BACKWAVE_TIMEOUT``, unless they may be helper variables."""
+    """Report a Django setting such as ``BACKWAVE_TIMEOUT``, which belongs in ``BACKWAVE``.
+
+    If the dict has that key too, the setting may only be a variable that holds its value.
+    """
     keys = {setting.key for setting in get_declared_settings(conf.Config)}
     group_keys = {setting.key for setting in get_declared_settings(conf.GroupSettings)}
     missing_keys = (keys | group_keys) - set(_iter_keys(getattr(settings, "BACKWAVE", None)))
@@ -173,7 +176,7 @@ def check_unserved_queues(config: conf.Config) -> CheckMessages:
     queues = sorted(named_queues - config.queues)
     hint = _suggest_serving(queues, config)
     if own:
-        # The ID has a W so that projects which have silenced it go on working.
+        # This error's ID has a W, so that projects which have silenced that ID go on working.
         yield checks.Error(
             _describe_unserved_queues(sorted(own_queues), list(own)),
             hint=hint,
@@ -243,7 +246,7 @@ def check_django_tenants_setup(config: conf.Config) -> CheckMessages:
                     id="backwave.W024",
                 )
     else:
-        # The ID has a W so that projects which have silenced it go on working.
+        # This error's ID has a W, so that projects which have silenced that ID go on working.
         yield checks.Error(
             "django_tenants is installed, but jobs carry no tenant: they run in the public schema.",
             hint='In BACKWAVE["CARRY"], set "tenant" to '

@@ -1,4 +1,9 @@
-"""Running an action on jobs from a command, and printing its results."""
+"""Running an action on jobs from a command, and printing its results.
+
+An operation yields an ``ActionAnswer`` for each job, whose ``detail`` is a warning or the reason
+for a refusal. An answer also covers the job's *dependents*, which wait for it, and its *parts*,
+which it has enqueued with ``ctx.gather``. A *gatherer* is a job that failed because its part did.
+"""
 
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
@@ -33,7 +38,8 @@ _SUCCESS_MESSAGE_BY_ACTION: Final = {
     "cancel": "Cancelled {}.",
     "delete": "Deleted {}.",
 }
-#: The actions that make a job run. Each accepts other states, so a refusal names the right one.
+#: The three actions that make a job run. Each takes jobs in different states, so if one refuses a
+#: job, the command prints the advice for the action that would take it.
 ADVICE_BY_RUN_ACTION: Final = {
     "run_now": "To run a delayed or retrying job now, use backwave_run_now.",
     "requeue": "To run a job again that has ended without success, use backwave_requeue.",
@@ -78,8 +84,8 @@ def run_action_and_print_results(
 ) -> Counter[ActionResult]:
     """Run an action on jobs, print the results even if it is interrupted, and count them.
 
-    ``options`` go to ``operations.on_jobs``. With ``chosen`` among them, only totals are printed.
-    Otherwise, each job gets a line.
+    ``options`` go to ``operations.on_jobs``. If they include ``chosen``, the conditions that have
+    selected the jobs, only totals are printed. Otherwise, each job gets a line.
     """
     counts: Counter[ActionResult] = Counter()
     # This counts the warnings about changed jobs, and the reasons for leaving the others out.

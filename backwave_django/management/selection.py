@@ -1,4 +1,10 @@
-"""The selection of jobs for commands: by id, or by conditions."""
+"""What the commands that cancel, delete, requeue, rerun and run jobs now have in common.
+
+Each passes its action's name to ``run_action_on_selected_jobs``. The user selects the jobs either
+by ID, or by conditions such as ``--queue mail``. With conditions, ``--dry-run`` only lists the
+jobs, and a deletion or a rerun needs ``--number`` as a confirmation. ``options`` are the command's
+parsed arguments, and ``action_options`` are passed on to the operation.
+"""
 
 from argparse import Action, ArgumentError, ArgumentParser, Namespace
 from collections.abc import Iterable
@@ -128,7 +134,8 @@ def _run_action_on_matching_jobs(
             conditions, states=operations.target_states(action, conditions.state)
         )
     ids = rerun_ids if action == "rerun" else selection.ids()
-    # Once they are due, the jobs may no longer match.
+    # ``run_now`` explains afterwards what still blocks its first jobs. Read their IDs now, because
+    # they may no longer match once they are due.
     first_ids = list(islice(selection.ids(), MAX_LISTED_ITEMS)) if action == "run_now" else []
     counts = run_action_and_print_results(
         command,
@@ -300,7 +307,7 @@ def _cancel_before_delete(
         raise _confirmation_error(count)
     if not states:
         return conditions
-    # The log does not get the conditions: they may name a customer whose data is deleted.
+    # The audit log does not get the conditions: they may name a customer whose data is deleted.
     actor = actor_from_options(options)
     run_action_and_print_results(
         command,

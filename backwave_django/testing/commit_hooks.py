@@ -1,4 +1,9 @@
-"""``on_commit`` callbacks and row locks inside a ``TestCase``, whose transaction never commits."""
+"""``on_commit`` callbacks and row locks inside a ``TestCase``, whose transaction never commits.
+
+Django would never run those callbacks there, so the harness runs them with ``OnCommitEmulator``.
+A *step* here is a remembered call, and an *atomic step* one made by ``ctx.remember_atomic``. A
+``wrapper`` is one of Django's database connections.
+"""
 
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
@@ -48,7 +53,10 @@ def _bind_run_once_callback(callback: _RunOnceCallback, open_context: OpenContex
 
 
 class CallbackError(NamedTuple):
-    """The exception of an ``on_commit`` callback. That of an atomic step does not fail its job."""
+    """The exception of an ``on_commit`` callback.
+
+    If an atomic step has registered the callback, the exception does not fail the job.
+    """
 
     error: Exception
     is_from_atomic_step: bool

@@ -1,4 +1,9 @@
-"""Async jobs in a harness: on one event loop, with their synchronous calls on the test's thread."""
+"""Async jobs in a harness: on one event loop, with their synchronous calls on the test's thread.
+
+A real pump lends an async job threads and connections for its ``sync_to_async`` calls. In a test,
+those calls must see the test's transaction, so the test's thread runs them while it waits for the
+attempt to end. The methods after ``run`` are what ``SyncCallExecutor`` expects of a pump.
+"""
 
 import os
 from functools import cache
@@ -25,7 +30,8 @@ class InlineSyncCallRunner:
     """Runs the ``sync_to_async`` calls of async jobs on the test's own thread and connections."""
 
     def __init__(self) -> None:
-        #: Executors that have a call to run, and finally the attempt's end, in a list of one.
+        #: What the event loop sends to the test's thread: an executor whenever it has a call to
+        #: run, and finally the attempt's end, wrapped in a list.
         self._events: SimpleQueue[SyncCallExecutor | list[AttemptEnded]] = SimpleQueue()
 
     def new_sync_calls(self) -> SyncCallExecutor:

@@ -133,7 +133,8 @@ class Harness:
         self._store = HarnessStore(
             DjangoExecutor(self._using),
             with_observers(config.store_settings),
-            # Virtual time stands still and nothing is announced, so no survey would ever expire.
+            # A claim reuses its survey of the due jobs for a while. Here, time stands still and
+            # nothing announces new jobs, so it must make a new one each time.
             tuning=ClaimTuning(survey_every=timedelta(0)),
             hints=False,
             fixed_clock=self._clock.now,
@@ -404,7 +405,8 @@ class Harness:
         self._is_running = True
         try:
             attempt_count = run_pumps(attempt_count=0)
-            # The jobs may have enqueued work for closed owners, or may have held up an erasure.
+            # The jobs may have enqueued work for closed owners, or may have held up an erasure. So
+            # have the pumps look at those owners again, until that starts no further job.
             while run is not _simulate_pump_crash and self._store.make_visits_due():
                 previous_count = attempt_count
                 attempt_count = run_pumps(attempt_count=attempt_count)
@@ -437,7 +439,7 @@ class Harness:
                 return attempt_count
 
     def _align_stored_rows(self) -> None:
-        """Make what was stored before the harness count from its start, once."""
+        """Move the schedules and jobs that were stored earlier to the virtual start time, once."""
         if self._has_aligned_rows:
             return
         warn_if_jobs_are_real(self._store)

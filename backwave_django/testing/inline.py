@@ -1,4 +1,10 @@
-"""Attempts on the test's own thread and connection."""
+"""Runs the attempts of a ``Harness`` on the test's own thread and connection.
+
+``InlineAttemptRunner`` wraps the ``AttemptRunner`` of real pumps, and makes up for what a test
+lacks. Each attempt gets a savepoint in the test's transaction, its ``on_commit`` callbacks run
+afterwards, and ``ctx.wait`` moves the virtual clock. An ``Assignment`` is the state that a pump
+shares with one running attempt.
+"""
 
 import asyncio
 import decimal
@@ -140,9 +146,9 @@ class _StoppableAssignment(Assignment, kw_only=True):
     saves_left: int | None
 
     def set_failure_counts_if_given(self, failure_counts: FailureCounts | None) -> None:
-        Assignment.set_failure_counts_if_given(
-            self, failure_counts
-        )  # a class with slots does not know its own super()
+        # Each checkpoint calls this method, so it serves to count the saves. The base class is
+        # named because ``super()`` does not work in this class with slots.
+        Assignment.set_failure_counts_if_given(self, failure_counts)
         if self.saves_left is not None:
             self.saves_left -= 1
             if self.saves_left <= 0:

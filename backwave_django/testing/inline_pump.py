@@ -1,4 +1,8 @@
-"""A pump without threads, which runs everything that is due at one virtual time."""
+"""A pump without threads, which runs everything that is due at one virtual time.
+
+It uses the real ``Driver``, which takes events (``e``) and returns commands (``c``). Both go
+through one queue. A command runs at once, and its result goes back to the driver as an event.
+"""
 
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -89,7 +93,7 @@ class InlinePump:
         info = pump_info(group, get_process_identity(), now=clock.now())
         info = structs.replace(info, node="harness", boot_id="", pid_namespace="", settings={})
         config = build_driver_config(group, pump_id=info.id, stop=PumpStopConditions())
-        # As under a debugger, nothing times out: the driver does not run beside a job function.
+        # Turn timeouts off, as for a debugger, because the driver can't run while a job does.
         config = replace(config, is_debugging=True, progress_interval=None, runs_in_real_time=False)
         config = replace(config, ends_batch_waits=ends_batch_waits)
         self._driver = Driver(config, now=clock.now())

@@ -1,4 +1,8 @@
-"""Selects the schedules that run in a harness, and aligns stored rows with its virtual time."""
+"""Selects the schedules that run in a harness, and aligns stored rows with its virtual time.
+
+It also lets the harness handle closed owners. A *visit* is a pump's periodic look at such an owner,
+in which it cancels the owner's jobs, or erases them once that is due.
+"""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -22,8 +26,8 @@ from backwave_django.store.schedules.rows import (
 from backwave_django.store.sql.statements import Statement
 from backwave_django.testing.shortcuts import ShortcutStore
 
-# Only a schedule that code has saved at run time has a ``shape``. Those are read only when they are
-# due, and all others always.
+# A schedule that code has saved at run time has a ``shape``, and is read only when it is due. All
+# other chosen schedules are always read.
 _SELECT_CHOSEN_SCHEDULES: Final = build_active_schedules_query(
     "(s.name {any:chosen} OR s.wire_name {any:chosen}) AND (s.shape = '' OR s.next_at <= %(now)s)"
     " ORDER BY s.next_at, s.name"

@@ -6,6 +6,9 @@ statements would avoid that, but they bypass Django's query log and outlive the 
 
 No shortcut decides anything. Each notices that there is nothing to decide, and otherwise leaves the
 work to the store.
+
+A *survey* is the statement with which a claim finds out which queues have due jobs, and at which
+priorities. The jobs of one queue and priority are a *level*.
 """
 
 from datetime import datetime
@@ -24,10 +27,12 @@ MAX_DUE_JOBS_READ: Final = 32
 
 
 class _DueJobRow(NamedTuple):
-    """A due job, or the pause of a job type, for which a claim may have to park or restore jobs.
+    """A due job, or a placeholder row for something else that needs the real survey.
 
-    A later job with ``batch`` counts too, because a claim ends its wait only if it knows of it.
-    ``needs_survey`` is false only for a plain job, while operators have changed no queue or limit.
+    Those are a paused job type, whose jobs a claim may have to set aside or restore, and a job with
+    ``batch`` that is not due yet, whose wait a claim can end only if it knows of it.
+    For a due job, ``needs_survey`` is true if it has a limit key, or if an operator has changed any
+    queue or limit.
     """
 
     queue: str

@@ -1,6 +1,8 @@
 """``ctx.spend`` and ``ctx.throttle`` in a test.
 
-A second connection would escape the test's transaction, and the job's own may be rolled back.
+Both draw on a rate limit, whose used part is stored as a *bucket*. In a test, they cannot write it
+at once: a second connection would escape the test's transaction, and a write on the job's own
+connection may be rolled back. So the buckets stay in memory until the attempt has ended.
 """
 
 from collections import defaultdict, deque
@@ -34,8 +36,9 @@ class DeferredSpender(TokenSpender):
 
     No job can start in between, because the harness runs on one thread.
 
-    A harness calls each job as soon as it is claimed, so its starts need no permits. That changes
-    once a job throttles: the starts under that key then count together with the calls.
+    Under a strict rate, a job's start and its ``ctx.throttle`` calls count against the same limit.
+    A harness runs each job as soon as it is claimed, so it normally only notes the starts. Once a
+    job throttles under a key, it counts the noted starts, and makes later ones wait for the rate.
     """
 
     def __init__(self, clock: VirtualClock) -> None:
@@ -43,7 +46,7 @@ class DeferredSpender(TokenSpender):
         self._clock = clock
         self._unsaved: dict[str, RateBucket] = {}
         self._throttled_keys: set[str] = set()
-        #: The recent starts under the other keys.
+        #: The recent starts under each key under which no job has throttled yet.
         self._starts: dict[str, deque[datetime]] = defaultdict(deque)
         self._start_window: CallWindow | None = None
 

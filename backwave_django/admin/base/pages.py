@@ -30,7 +30,7 @@ from backwave_django.core.errors import StoreUnavailable
 
 #: A row's key may be "." or "..", which a browser removes from a path even if percent-encoded.
 _DOT_SEGMENTS: Final = frozenset({".", ".."})
-#: Stands for a dot in those keys. Django's ``quote`` escapes underscores, so it never produces this.
+#: Stands for a dot in those keys. Django's ``quote`` escapes underscores, so it never returns this.
 _QUOTED_DOT: Final = "_2E"
 
 

@@ -1,5 +1,9 @@
 """Finds code that gives a wrong result when its job resumes after a wait or a deploy.
 
+A job that resumes runs its function again from the top. Steps that have finished return their saved
+results, and ``ctx.chunks()`` skips the chunks that are done, but all other code runs again. Each
+module here is a rule that looks for one kind of mistake in the function's syntax tree.
+
 A mistake stops the project from starting, so no correct function may be reported. Each rule
 therefore reads only the function's own outermost statements, and leaves out what is in doubt.
 Nothing changes at run time: skipping the enqueues of a replay, for example, would lose work.

@@ -1,4 +1,13 @@
-"""Finds an enqueue, a new row or an email that each replay would repeat."""
+"""Finds an enqueue, a new row or an email that each replay would repeat.
+
+After a wait, a job function runs again from the top, so this sends two emails::
+
+    send_mail(...)
+    ctx.wait_for("approval")
+
+A finding stops the project from starting, so only certain mistakes count. That is why most
+functions below give up on a call that may be harmless, such as an enqueue with a unique key.
+"""
 
 import ast
 import inspect

@@ -1,4 +1,9 @@
-"""Finds queries whose rows a resumed job would get in another order than it expects."""
+"""Finds queries whose rows a resumed job would get in another order than it expects.
+
+There are two such mistakes. ``ctx.chunks(Order.objects.order_by("total"))`` ignores that order. And
+``zip(orders, parts)`` after a ``ctx.gather`` can pair the wrong items, because the replay has read
+``orders`` again, while ``parts`` dates from the first run.
+"""
 
 import ast
 from collections.abc import Iterator

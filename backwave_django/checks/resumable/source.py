@@ -1,4 +1,10 @@
-"""The source of a job function, and what its names certainly stand for. Nothing here runs it."""
+"""The static analysis that the rules of this package share. It never calls the job function.
+
+``FunctionSource`` answers two questions about a name in the function's syntax tree. ``resolve``
+gives the object of a name from outside, such as the model ``Order``. ``expand`` gives the
+expression that was assigned to a local variable. Both give up when in doubt, so that no rule
+reports correct code.
+"""
 
 import ast
 import inspect
@@ -84,7 +90,7 @@ class FunctionSource:
         return None if _is_proxy(value) else value
 
     def resolve_celery_task(self, node: ast.AST) -> object:
-        """``resolve`` for a name that may be Celery's stand-in for a task, which is evaluated."""
+        """Like ``resolve``, but evaluate the lazy proxy that Celery uses for a task."""
         value: Any = self._look_up(node)
         local = sys.modules.get("celery.local")
         if local is None or not issubclass(type(value), local.Proxy):

@@ -1,7 +1,12 @@
 """Finds a total or a collection that grows in a loop of chunks, and becomes a part of the result.
 
-An unknown function may only log the total, so that does not count. A collection in which the loop
-looks things up may be a cache, so it counts only if it is used as a whole after the loop.
+For example, a function sets ``total = 0``, adds to it in a loop over ``ctx.chunks()``, and returns
+it. A job that resumes starts at 0 again, but skips the finished chunks, so its total is too low.
+
+Only certain mistakes count. The variable must begin with a start value, grow in the loop and
+nowhere else, and then be returned, saved or sent. Passing it to an unknown function is not enough,
+because that may only log it. A collection in which the loop looks things up may be a cache, so it
+counts only if it is used as a whole after the loop.
 """
 
 import ast
@@ -66,6 +71,7 @@ def find_lost_totals(source: FunctionSource) -> Iterator[Mistake]:
 
 
 def _is_start_value(source: FunctionSource, value: ast.expr) -> bool:
+    """Return whether a value could start a total or a collection, such as ``0`` or ``[]``."""
     if isinstance(value, ast.Call):
         name = ast.unparse(value.func).removeprefix("collections.")
         if name in _EMPTY_COLLECTIONS or name == "defaultdict":
@@ -101,6 +107,7 @@ def _is_searched(loop: ast.For, name: str) -> bool:
 
 
 def _has_keys(loop: ast.For, name: str) -> bool:
+    """Return whether a loop fills a collection like a dict or a set, instead of appending to it."""
     return any(
         _grows(node, name) and get_method_name(node) not in {"append", "extend"}
         for node in ast.walk(loop)
@@ -258,7 +265,7 @@ def _saves_arguments(source: FunctionSource, call: ast.Call) -> bool:
 
 
 def _depends_on(node: ast.AST, *, names: Collection[str], cache: str | None) -> bool:
-    """Return whether an expression uses one of the variables, and does not make up for its lack."""
+    """Return whether an expression would be wrong if ``names`` lacked the finished chunks."""
     depends = partial(_depends_on, names=names, cache=cache)
     if isinstance(node, ast.Name):
         return node.id in names

@@ -65,7 +65,8 @@ class Command(DatabaseCommand):
             raise CommandError(
                 '--notify needs a recipient. Set BACKWAVE["ALERTS"] to "admins" or a function.'
             )
-        # This only tests the connection, because an unresponsive server would block the check.
+        # Test the connection first, because the check below would hang on an unresponsive server.
+        # ``bool`` serves as a function that does nothing.
         read_with_timeout(bool)
         try:
             alerting.check_and_send_alerts()

@@ -1,5 +1,12 @@
 """``manage.py runpumps``: run the pumps of one or more worker groups until a stop signal.
 
+The command turns its options into a ``NodePlan``, checks the database, and starts one of three
+*runners*. A ``Node`` runs the pumps in this process. A ``Supervisor`` keeps several child processes
+alive, or replaces one that has grown too large. A ``Reloader`` restarts a child when code changes.
+
+Child processes run this same command with hidden options. With ``child_of``, it runs a ``Node`` for
+its parent. With ``forkserver_of``, it serves the jobs that need a process of their own.
+
 This module preloads ``steps`` and the monitor's queries, which are otherwise imported at their
 first use. By then, a deploy may have replaced their files, and the worker would mix two releases.
 """
@@ -300,7 +307,7 @@ class Command(BaseCommand):
 
         def run(descriptor: int) -> int:
             generators.reseed()
-            child_plan = replace(plan, finds_dead_pumps=False)  # Its supervisor does.
+            child_plan = replace(plan, finds_dead_pumps=False)  # The supervisor looks for those.
             try:
                 return self._run_as_child(child_plan, config, {**options, "child_of": descriptor})
             finally:
@@ -398,7 +405,8 @@ def _is_replacing_child(runner: Reloader | Supervisor | Node) -> bool:
 
 
 def _are_pools_ready(runner: Reloader | Supervisor | Node, plan: NodePlan) -> bool:
-    # A child reports only once per second, which must not delay a worker without such pools.
+    # A child reports on its pools of processes only once per second. A worker without such pools
+    # must not have to wait for that report before it counts as ready.
     return not any(group.uses_processes for group in plan.groups) or runner.are_pools_ready()
 
 
