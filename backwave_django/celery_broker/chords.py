@@ -31,7 +31,8 @@ logger = SafeLogger("backwave.job")
 
 _CANVASES: Final = {"chain", "chord", "group"}
 #: The chords that this process is sending, by their ID and the attempt that sends them, if any.
-#: Each value is a weak reference to the body, which Celery keeps until it has sent all members.
+#: ``set_chord_size`` looks only at the keys. Each value is a weak reference to the body, which
+#: Celery keeps until it has sent all members, so an entry needs no explicit removal.
 _chords_being_sent: Final[WeakValueDictionary[tuple[str, object], Any]] = WeakValueDictionary()
 
 
@@ -47,11 +48,17 @@ class ChordBackend(KeyValueStoreBackend):
         is_lazy = type(members) not in {list, tuple}  # Celery's lazy list must stay unread.
         if not is_lazy and any(isinstance(member, GroupResult) for member in members):
             self.app.GroupResult(*header_result_args).save(backend=self)
+        # If a chord is sent again under the same ID, the members of its last run must not count.
         call_outside_event_loop(partial(tables.restart_ended_chord, shorten_with_hash(group_id)))
         _chords_being_sent[group_id, current_task_attempt.get()] = body
 
     def set_chord_size(self, group_id: str, chord_size: int) -> None:
-        """Set how many members a chord's body waits for, if the caller is sending that chord."""
+        """Set how many members a chord's body waits for, if the caller is sending that chord.
+
+        Celery calls this for any group that it sends as part of a chord, with the size of that
+        group. But only the sender of the whole header knows the chord's size. If a group inside a
+        member reported its own size under the chord's ID, the body could start too early.
+        """
         if (group_id, current_task_attempt.get()) in _chords_being_sent:
             call_outside_event_loop(
                 partial(tables.set_chord_size, shorten_with_hash(group_id), chord_size)
@@ -87,9 +94,13 @@ class ChordBackend(KeyValueStoreBackend):
                 self._finish_chord(request, end)
 
     def _finish_chord(self, request: Any, end: tables.ChordEnd) -> None:
+        """Enqueue the body with the members' results, or fail it if that is not possible."""
         body = maybe_signature(request.chord, app=self.app)
         try:
+            # Decoding raises ``ChordError`` if a member has failed, so every chord needs this step.
             results = [self._decode_member_result(value) for value in end.values]
+            # That list is flat. If ``apply_chord`` has saved a header with nested groups, the body
+            # gets the results in the shape of that header instead.
             if (header := self.restore_group(request.group, cache=False)) is not None:
                 with allow_join_result():
                     results = header.join_native(timeout=self.app.conf.result_chord_join_timeout)
@@ -101,7 +112,9 @@ class ChordBackend(KeyValueStoreBackend):
             reason = (
                 error if is_member_error else exceptions.ChordError(f"Callback error: {error!r}")
             )
-            if end.has_failed_again:  # Its errbacks have been called the first time.
+            # Requeuing a failed member makes the chord end a second time. If it still has a failed
+            # member then, the body fails again, but its errbacks have already been called.
+            if end.has_failed_again:
                 fail_unreached_tasks(self, list_body_steps(body), reason)
             else:
                 fail_chord_body(self, request.group, body, reason)
@@ -117,11 +130,3 @@ class ChordBackend(KeyValueStoreBackend):
         # An errback whose query fails must not roll back the end of its chord.
         with tables.transaction() if jobs_connection().in_atomic_block else nullcontext():
             super()._call_task_errbacks(*args)
-
-
-def _takes_results(body: Any) -> bool:
-    """Return whether any task in a chord's body gets the members' results as an argument."""
-    if body.immutable or body.subtask_type not in _CANVASES:
-        return not body.immutable
-    tasks = getattr(body.tasks, "tasks", body.tasks)  # A chord's header may be a group.
-    return any(map(_takes_results, tasks[:1] if body.subtask_type == "chain" else tasks))

@@ -35,14 +35,14 @@ _VALID_CHARACTERS_HINT: Final = (
 
 
 def check_wire_name(name: object) -> str:
-    """Return ``name`` if it is a valid job name. Raises ``InvalidOption``."""
+    """Return a valid job name, stripped of invisible characters. Raises ``InvalidOption``."""
     return _validate_name(
         "job name", name, max_chars=MAX_WIRE_NAME_CHARS, example="orders.send_receipt"
     )
 
 
 def check_queue(name: object) -> str:
-    """Return ``name`` if it is a valid queue name. Raises ``InvalidOption``."""
+    """Return a valid queue name, stripped of invisible characters. Raises ``InvalidOption``."""
     return _validate_name("queue", name, max_chars=MAX_QUEUE_CHARS, example="default")
 
 
@@ -109,9 +109,9 @@ def _validate_name(option: str, name: object, *, max_chars: int, example: str) -
 
 
 def is_autodiscovered_module(module: str) -> bool:
-    """Return whether Backwave imports ``module`` at startup.
+    """Return whether ``module`` is an app's ``jobs`` or ``tasks`` module, or is inside one.
 
-    It does so for the ``jobs`` and ``tasks`` modules of each app.
+    Backwave imports those two at startup. Their submodules load only if something imports them.
     """
     app = apps.get_containing_app_config(module)
     if app is None:

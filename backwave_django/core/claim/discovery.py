@@ -15,6 +15,10 @@ A claim that runs out of jobs relies on no earlier read of unshelved jobs. It re
 if they are many, it shelves some, so that the level becomes small. A pump that keeps starting jobs
 leaves that reading to the repeated scan; see ``core.housekeeping``.
 
+Besides reading pages of jobs, a claim can *list* subqueues, with one index lookup each however many
+jobs they have. A scan tries that first, and is done at once if the subqueues are few. If they are
+many, it reads pages, and lists one subqueue per share so that no share has to wait for the scan.
+
 In this module, ``firsts`` maps each subqueue that was read to the position of its oldest job.
 """
 
@@ -43,7 +47,8 @@ _SAMPLE_SIZE: Final = 8
 class Scan:
     """A pass through a level's due keyed jobs, which continues ``after`` this position.
 
-    ``unseen`` has the subqueues that have no jobs unless the rest of the scan finds some.
+    ``unseen`` has the subqueues that have no jobs unless the rest of the scan finds some. ``jobs``
+    and ``subqueues`` count what its pages have had, which decides the pause before the next scan.
     """
 
     after: JobPosition
@@ -63,8 +68,8 @@ class SubqueueDiscovery:
         self.has_finished_a_scan = False
         #: In a large level, the next claim reads the jobs that have become due since this time.
         self.arrivals_since = FIRST_POSITION.due_at
-        #: When to begin the next scan or, while one is paused, to list the shares again.
-        self.next_scan_at = FIRST_POSITION.due_at
+        #: When to look again for the subqueues that a read of the newest jobs misses.
+        self.look_again_at = FIRST_POSITION.due_at
 
     def begin_scan(self, *, has_shelves: bool, with_shelved: bool) -> None:
         """Begin a scan from the oldest job."""
@@ -134,7 +139,11 @@ class LevelReader:
         return self._discovery.scan is not None or self._backlog.has_run_out_of_remembered()
 
     def may_have_unread_among_first(self, count: int) -> bool:
-        """Return whether the first scan has yet to find ``count`` subqueues that can start."""
+        """Return whether the first scan has yet to find ``count`` subqueues that can start.
+
+        Until it has, the jobs that are next in order may be among those that it has not read. A
+        claim that must start ``count`` jobs strictly in order then leases none, and reads on.
+        """
         scan = self._discovery.scan
         if scan is None or self._discovery.has_finished_a_scan or self._is_scan_paused():
             return False
@@ -146,29 +155,52 @@ class LevelReader:
         return len(list(islice(found, count))) < count
 
     def read(self) -> None:
-        """Do a claim's share of reading, whether or not it knows enough jobs already."""
+        """Do a claim's share of reading, whether or not it knows enough jobs already.
+
+        New jobs come first, because reading them can show that the level has become large or small.
+        The rest depends on the state of the scan. These rules apply from top to bottom, so a scan
+        that one of the first two has begun can take its first step in the same claim.
+
+        ==============  ================================  ==========================================
+        Scan            Condition                         Action
+        ==============  ================================  ==========================================
+        none or paused  forgotten subqueues are due       have a scan go back to the first of them
+        none            large, ``look_again_at`` is due   begin a scan
+        active          always                            take the scan's next step
+        paused          ``look_again_at`` is due          list one subqueue per share
+        ==============  ================================  ==========================================
+        """
         discovery = self._discovery
         now = self._claim.now
+        # No due, unshelved keyed job is later than ``keyed_until``, which is ``None`` without any.
         if discovery.is_large and self._level.keyed_until:
             self._read_arrivals(self._level.keyed_until)
         else:
             self._read_newest()
         # An active scan is never sent back, or it might never reach its end.
-        if (discovery.scan is None or self._is_scan_paused()) and self._backlog.are_forgotten_due(
-            self._claim
-        ):
+        is_scan_active = discovery.scan is not None and not self._is_scan_paused()
+        if not is_scan_active and self._backlog.are_forgotten_due(self._claim):
             discovery.scan_for_forgotten()
-        is_scan_due = discovery.next_scan_at <= now
-        if discovery.scan is None and discovery.is_large and is_scan_due:
+        must_look_again = discovery.look_again_at <= now
+        if discovery.scan is None and discovery.is_large and must_look_again:
             discovery.begin_scan(has_shelves=self._has_shelves, with_shelved=False)
         if discovery.scan and not self._is_scan_paused():
             self._continue_scan(discovery.scan)
-        elif discovery.scan and is_scan_due:
+        elif discovery.scan and must_look_again:
             self._list_shares(discovery.scan)
         self._add_found()
 
     def try_read_more(self) -> bool:
-        """Read on, because no known job can start. Return false if this claim has read enough."""
+        """Read on, because no known job can start. Return false if this claim has read enough.
+
+        The search calls this repeatedly, and each call takes the first step that is still open:
+
+        1. Read the newest unshelved jobs, if ``read`` has read only the arrivals.
+        2. Take one step of the scan, even of a paused one. One step per claim is the most.
+        3. Without a scan, begin one for the next call to continue. It looks for forgotten
+           subqueues if those may be next. Otherwise it reads a large level again, provided that
+           the pump has time for full housekeeping.
+        """
         discovery = self._discovery
         if not self._has_read_newest:
             self._read_newest()
@@ -193,7 +225,10 @@ class LevelReader:
         scan = self._discovery.scan
         ready = self._backlog.ready
         assert scan is not None
-        return 2 * len(ready) >= self._claim.tuning.max_subqueues and any(
+        # Enough means half as many as the pump can remember.
+        has_enough = 2 * len(ready) >= self._claim.tuning.max_subqueues
+        # A level has only one plain subqueue, so a share's oldest keyed one is among its first two.
+        return has_enough and any(
             head.subqueue.key is not None and head.first <= scan.after
             for share in ready.shares.values()
             for head in share.by_age[:2]
@@ -216,7 +251,7 @@ class LevelReader:
         if not discovery.is_large:
             self._record_complete_read(firsts)
         elif not was_large:
-            discovery.next_scan_at = claim.now
+            discovery.look_again_at = claim.now
             discovery.arrivals_since = claim.now - claim.tuning.commit_margin
 
     def _record_complete_read(self, firsts: Mapping[Subqueue, JobPosition]) -> None:
@@ -228,6 +263,8 @@ class LevelReader:
             discovery.scan = backlog.forgotten = None
         elif discovery.scan and not discovery.scan.with_shelved:
             discovery.scan = None
+        # A small level's unshelved jobs are few. So have the search measure the keys that block
+        # them again, instead of waiting for the times at which those keys are expected to open.
         for subqueue in firsts.keys() & backlog.heads.keys():
             if key := backlog.heads[subqueue].blocked_by:
                 backlog.openings.recheck(key)
@@ -241,10 +278,11 @@ class LevelReader:
             page = claim.tables.read_newest(self._level, since=discovery.arrivals_since, size=size)
             self._note(page.firsts, unshelved_count=page.size)
             if page.size == size:  # Some were left out.
-                discovery.next_scan_at = claim.now
+                discovery.look_again_at = claim.now
         discovery.arrivals_since = claim.now - claim.tuning.commit_margin
 
     def _continue_scan(self, scan: Scan) -> None:
+        """Take a scan's next step, which is to list all subqueues or else to read one page."""
         self._has_scanned = True
         is_beginning = not scan.jobs
         if (is_beginning and self._try_list_all(scan)) or self._try_finish_with_page(scan):
@@ -280,11 +318,12 @@ class LevelReader:
         return is_complete
 
     def _list_shares(self, scan: Scan) -> None:
+        """Find one subqueue of each share, so that shares ahead of the scan get their turns."""
         listed, _is_complete = self._claim.list_subqueues(
             self._level.queue, with_shelved=scan.with_shelved, one_per_share=True
         )
         self._note_listed(listed)
-        self._schedule_next_scan(jobs=0, subqueues=len(listed))
+        self._schedule_next_look(jobs=0, subqueues=len(listed))
 
     def _end_scan(self, scan: Scan) -> None:
         discovery = self._discovery
@@ -293,13 +332,14 @@ class LevelReader:
         discovery.has_finished_a_scan = True
         # A scan that has only listed subqueues does not know how many jobs they have.
         # The level becomes small only if a scan of its unshelved jobs has read just a few.
-        has_read_few = 0 < scan.jobs < self._claim.tuning.small_page
-        discovery.is_large &= scan.with_shelved or not has_read_few
-        self._schedule_next_scan(jobs=scan.jobs, subqueues=scan.subqueues)
+        has_become_small = not scan.with_shelved and 0 < scan.jobs < self._claim.tuning.small_page
+        discovery.is_large = discovery.is_large and not has_become_small
+        self._schedule_next_look(jobs=scan.jobs, subqueues=scan.subqueues)
 
-    def _schedule_next_scan(self, *, jobs: int, subqueues: int) -> None:
+    def _schedule_next_look(self, *, jobs: int, subqueues: int) -> None:
         pause = _SCAN_PACE.pause_after_reading(jobs + subqueues * _JOBS_PER_SUBQUEUE)
-        self._discovery.next_scan_at = self._claim.now + max(pause, self._claim.tuning.rescan_every)
+        claim = self._claim
+        self._discovery.look_again_at = claim.now + max(pause, claim.tuning.rescan_every)
 
     def _note_listed(self, listed: Mapping[Subqueue, JobPosition]) -> None:
         priority = self._level.priority

@@ -28,23 +28,26 @@ from backwave_django.core.limits.permits import (
 from backwave_django.core.limits.rates import MAX_THROTTLE_PERIOD, Rate
 from backwave_django.core.limits.refunds import Charge
 
-#: A waiting job keeps its slot for two periods, and is then released.
+#: A job waits in its slot for up to this many of its rate's periods, and is then released. One
+#: would not be enough, because running jobs may use up a whole period with ``ctx.throttle``.
 _MAX_PERIODS_WAITED: Final = 2
-#: The most that it waits under a long period. A shorter one needs both periods, because the calls
-#: of running jobs may take all the room in the first.
+#: How long a job waits instead if its rate's period is too long for ``ctx.throttle``.
 _MAX_WAIT_UNDER_LONG_PERIOD: Final = timedelta(minutes=1)
 
 
 class PermitWait(Struct):
     """A running attempt under strict rates.
 
-    ``ask_at`` is set while it waits for a permit. ``last`` is its latest permit, until that is
-    given back. ``extra_time`` is how much longer than usual its next permit must be valid.
+    ``ask_at`` is set while the attempt waits for a permit, and says when to ask the store. The wait
+    ends at ``gives_up_at``. ``last`` is the attempt's latest permit, until that is given back.
+    ``extra_time`` is how much longer than usual its next permit must be valid.
     """
 
     rates: tuple[StrictRate, ...]
     admitted_at: datetime
-    #: How long its own process took to start. ``None`` until that is known.
+    #: How long the job's own process took to start: zero without one, and ``None`` until known.
+    #: If a call is much later than this explains, the store postpones the job's admission, so that
+    #: claims don't admit the next job too early.
     process_time: timedelta | None
     ask_at: datetime | None = None
     gives_up_at: datetime | None = None
@@ -53,7 +56,7 @@ class PermitWait(Struct):
 
 
 class PermitDesk:
-    """Requests permits for a pump's attempts, the longest waiting first, and answers them.
+    """Requests permits for a pump's attempts, in the order of their starts, and answers them.
 
     Its requests also carry the refunds for jobs that end uncalled; see ``core.limits.refunds``.
     """
@@ -64,6 +67,7 @@ class PermitDesk:
         self.refunds: tuple[Charge, ...] = ()
         self._refund_at: datetime | None = None
         self._requested_at: datetime | None = None
+        #: How long a permit takes to reach its job. The store keeps each one valid for that long.
         self._delivery = DeliveryEstimate()
 
     def __bool__(self) -> bool:
@@ -106,6 +110,7 @@ class PermitDesk:
     def build_last_request(self, *, now: datetime) -> tuple[RequestPermits, ...]:
         """Return the refunds at the end of a shutdown, when no attempt can get a permit anymore."""
         for lease_id, wait in self._attempts.items():
+            # An attempt that holds a permit may have called its function, so it keeps its charges.
             if wait.last is None:
                 self.refund(lease_id, now=now)
         return self.build_request(now=now)
@@ -195,7 +200,8 @@ class PermitDesk:
             elif retry_at := result.retry_at.get(lease_id):
                 wait.ask_at = retry_at
                 if wait.gives_up_at and retry_at >= wait.gives_up_at:
-                    # After a refund, the job would be claimed and refused over and over.
+                    # The job will give up and be released. Forget its charges, so that it gets no
+                    # refund. A refund would let it be claimed and refused over and over.
                     self._charges.pop(lease_id, None)
             else:
                 # Another transaction was using the rate, so a missed permit was not given back.

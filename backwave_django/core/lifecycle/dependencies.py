@@ -73,10 +73,14 @@ def resolve_parent_dependencies(
             continue
         # The parent is a duplicate, and so is not stored. The child inherits its parents.
         for grandparent, grandparent_mode in _deduplicate_parents(batch[parent]).items():
-            edge = grandparent, grandparent_mode if mode is EdgeMode.ON_SUCCESS else mode
+            # If the child needs no success of the duplicate, it needs none of its parents either.
+            inherited_mode = grandparent_mode if mode is EdgeMode.ON_SUCCESS else mode
+            edge = (grandparent, inherited_mode)
             if edge not in visited:
                 visited.add(edge)
                 to_visit.append(edge)
+    # A job that a workflow's restart copies also lists the parents that its original had inherited.
+    # Those are in ``job.inherited``, and still count as inherited.
     explicit_parents = {
         holders.get(parent, parent) for parent in direct_parents if parent not in job.inherited
     }
@@ -106,12 +110,13 @@ def sort_parents_first(
 ) -> tuple[UUID, ...]:
     """Return ``ids`` with every parent before its children.
 
-    Ties keep the order of ``ids``. Parents that are not among them are ignored, and a repeated ID
+    The jobs without parents come first, in the order of ``ids``. The others follow in the order in
+    which their last parents appear. Parents that are not in ``ids`` are ignored, and a repeated ID
     appears once. Raises ``InvalidOption`` for jobs that wait for each other in a cycle.
     """
     unique_ids = dict.fromkeys(ids)
     sorter: TopologicalSorter[UUID] = TopologicalSorter()
-    # All of them before any edge: so ties keep the caller's order.
+    # Adding all jobs before any edge keeps those without parents in the caller's order.
     for child in unique_ids:
         sorter.add(child)
     for child in unique_ids:

@@ -25,7 +25,8 @@ _DECLARATION: Final = re.compile(
 def import_job_modules(*, excluded_app: AppConfig) -> None:
     """Import the job modules of every installed app.
 
-    The app ``excluded_app`` is skipped. Import errors propagate.
+    The app ``excluded_app`` is skipped. Import errors propagate, except that a module outside
+    ``jobs`` may be skipped if it imports a package that is not installed.
     """
     for app in apps.get_app_configs():
         if app is not excluded_app:

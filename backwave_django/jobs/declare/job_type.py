@@ -173,6 +173,7 @@ class JobType[**P, R]:
         *,
         first: FirstArgumentFactory | None = None,
     ) -> None:
+        # ``first`` builds a first argument that callers don't pass: the context of a Django task.
         self._function = JobFunction(code, first=first)
         _validate_declaration(declaration, self._function)
         #: The options of the decorator, without those of the settings.

@@ -97,9 +97,9 @@ class _TaskClassDescriptor:
 class BackwaveBackend(BaseTaskBackend):
     """A backend for Django's ``TASKS`` that stores tasks as jobs, in the caller's transaction.
 
-    Without ``QUEUES``, tasks may use every queue that a worker group serves. The backend has no
-    ``OPTIONS``. Use the ``BACKWAVE`` setting instead. ``run_after`` may also be a ``timedelta``.
-    The backend also serves packages that still use ``django_tasks``.
+    Without ``QUEUES``, tasks may use the default queue and every queue that a worker group serves.
+    The backend has no ``OPTIONS``. Use the ``BACKWAVE`` setting instead. ``run_after`` may also be
+    a ``timedelta``. The backend also serves packages that still use ``django_tasks``.
 
     Arguments are stored as plain JSON, so tuples become lists and dict keys become strings.
     Return values may also be dates and the other types that jobs support.
@@ -143,7 +143,8 @@ class BackwaveBackend(BaseTaskBackend):
     def queues(self) -> set[str]:
         """The names of the valid queues.
 
-        These are ``QUEUES`` if it is set, and otherwise all queues that a worker group serves.
+        These are ``QUEUES`` if it is set. Otherwise they are the default queue and all queues that
+        a worker group serves.
         """
         if self._queues is not None:
             return self._queues

@@ -3,6 +3,9 @@
 Users write a condition as a string, in a URL or as an option. The same string selects the same jobs
 everywhere. ``selection`` reads the jobs that match.
 
+Three kinds of index can serve a condition: those of the selected state, the index of job types, and
+a filter's own index. For any other condition, a list must *scan*, which means testing job by job.
+
 A *segment* is a part of a list that one index provides in order. A *tenant* is a schema of
 django-tenants, and its jobs have tags that name it.
 """
@@ -46,7 +49,8 @@ from backwave_django.store.tenant_jobs import extract_tenant_tags
 
 #: How far the clock that made an ID may be ahead of the database's.
 _MAX_CLOCK_SKEW: Final = timedelta(minutes=1)
-_INDEXED_FILTERS: Final = [name for name, each in FILTERS.items() if each.is_indexed]
+#: The filters, such as ``owner``, whose own index finds their jobs in any state.
+_FILTERS_WITH_OWN_INDEX: Final = [name for name, each in FILTERS.items() if each.is_indexed]
 
 
 def parse_job_state(text: str) -> JobState:
@@ -66,7 +70,7 @@ def parse_job_state(text: str) -> JobState:
     return JobState(state)
 
 
-def _indexed_filters_for_state(state: JobState) -> set[str]:
+def _filters_served_by_state_index(state: JobState) -> set[str]:
     """Return the conditions that the indexes of a state serve."""
     if state is JobState.SCHEDULED:
         return {STATE, TIMING, "queue", "limit_key"}
@@ -143,34 +147,46 @@ class JobConditions:
         return condition
 
     def scan_range_condition(self, *, by_name: bool = False) -> Q | None:
-        """Return the indexed part of these filters, if a list must scan its rows for the rest.
+        """Return the range of jobs that a list must scan, or ``None`` if it needs no scan.
 
-        Returns ``None`` if an index finds the matches without a scan. ``by_name`` is true if a
-        search term also narrows the list to some job types.
+        The range is the part of these filters that an index serves. For example, to list the
+        succeeded jobs of one queue that have some tag, it is all succeeded jobs of that queue.
+        ``by_name`` is true if a search term also narrows the list to some job types.
         """
         state = self.state
+        has_own_index = bool(self.texts.keys() & _FILTERS_WITH_OWN_INDEX)
         # These select few enough jobs that only a search for a text or a message needs a scan.
-        if self.texts.keys() & _INDEXED_FILTERS or state in {JobState.LEASED, JobState.AWAITING}:
+        if has_own_index or state in {JobState.LEASED, JobState.AWAITING}:
             return self.to_q_for_state(state) if self.search_filter() else None
-        is_type_prefix = self.texts.get("type", "").endswith("*")
-        served_by_type_index = set() if is_type_prefix else {"type"}
-        indexed_filters = (
-            served_by_type_index if state is None else _indexed_filters_for_state(state)
-        )
-        used_filters = {*self.texts, "type"} if by_name else set(self.texts)
-        # The database takes the index of types for a rare type, and otherwise that of the state.
-        needs_scan = bool(used_filters - indexed_filters - served_by_type_index)
-        if not needs_scan:
+        if not self._has_unserved_filter(by_name=by_name):
             return None
-        condition = self._condition_for_filters(indexed_filters, state)
+        if state is None:
+            range_filters = self._filters_served_by_type_index()
+        else:
+            range_filters = _filters_served_by_state_index(state)
+        condition = self._condition_for_filters(range_filters, state)
         if state is None and (until := self._parse_time_filter(UNTIL)):
             # IDs begin with their time, so the primary key can skip the jobs that are too new.
             condition &= Q(pk__lt=min_id_for_time(min(until, self.now) + _MAX_CLOCK_SKEW))
         return condition
 
+    def _has_unserved_filter(self, *, by_name: bool) -> bool:
+        """Return whether a filter is served by neither the index of types nor that of the state."""
+        # A list may use both kinds of filter without a scan. The database then takes the index of
+        # types for a rare type, and otherwise that of the state.
+        served = self._filters_served_by_type_index()
+        if (state := self.state) is not None:
+            served |= _filters_served_by_state_index(state)
+        used = {*self.texts, "type"} if by_name else set(self.texts)
+        return bool(used - served)
+
+    def _filters_served_by_type_index(self) -> set[str]:
+        """Return ``{"type"}``, or nothing if the type is a prefix such as ``orders.*``."""
+        return set() if self.texts.get("type", "").endswith("*") else {"type"}
+
     def indexed_condition(self, state: JobState) -> Q:
         """Return the part of these filters that the index of ``state`` serves."""
-        return self._condition_for_filters(_indexed_filters_for_state(state), state)
+        return self._condition_for_filters(_filters_served_by_state_index(state), state)
 
     def segments_for_state(self, state: JobState | None) -> Sequence[Segment]:
         """Return how to page by index through the matching jobs in ``state``."""
@@ -179,9 +195,11 @@ class JobConditions:
     def segment_for_indexed_filter(self) -> Segment | None:
         """Return a segment that reads the jobs of one of these filters in all states.
 
-        Returns ``None`` unless one of the filters has an index for that.
+        That takes a filter with its own index, or else one exact job type. Returns ``None`` if
+        there is neither. A filter's own index only has to find the jobs, in any order, so its
+        segment has no columns to order by.
         """
-        for name in _INDEXED_FILTERS:
+        for name in _FILTERS_WITH_OWN_INDEX:
             if name in self.texts:
                 return Segment(columns=(), condition=self._condition_for_filters({name}, None))
         name = self.texts.get("type", "*")
@@ -195,10 +213,13 @@ class JobConditions:
         return JobConditions(texts, self.now).to_q_for_state(state)
 
     def tenants_matching_about(self) -> list[str]:
-        """Return whose jobs ``about`` selects, if it names another row in each tenant.
+        """Return the tenants that have matching jobs, if the ``about`` filter is ambiguous.
 
-        Each tenant is given by its tag, and the public schema as ``""``. The list is empty in a
-        tenant, and if the subject is the same for all tenants.
+        If each tenant has its own table of orders, ``shop.order:42`` is a different order in each
+        of them. Lists then name the tenants, and bulk actions refuse to span several.
+
+        Each tenant is given by its tag, and the public schema as ``""``. The list is empty if
+        nothing is ambiguous: the caller is inside one tenant, or all tenants share the model.
         """
         about = self.texts.get("about")
         tenants = import_tenants_module()

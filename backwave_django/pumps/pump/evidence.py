@@ -83,8 +83,10 @@ class EvidenceCollector:
         return tuple((sample, tuple(lease_ids)) for sample, lease_ids in leases.items())
 
     def _is_atomic(self, lease_id: UUID) -> bool:
+        """Return whether a running job is atomic, and has asked for its transaction."""
         assignment = self._find_running(lease_id)
-        # Only atomic jobs wait for a transaction. A job's own process reports that wait too.
+        # Only an atomic job sets ``waited_until``. It does so when it begins to wait for its
+        # transaction, and never clears it. A job in a process of its own reports the value too.
         return assignment is not None and assignment.waited_until is not None
 
     def put_back(self, stacks: _SampledLeases) -> None:
@@ -108,7 +110,11 @@ class EvidenceCollector:
         return [self._attach(each) if each.kind in _CUT_OFF_KINDS else each for each in outcomes]
 
     def find_own_transaction(self, lease_id: UUID) -> str | None:
-        """Return the alias of a database on which a running job's own code has a transaction."""
+        """Return the alias of a database on which a running job's own code has a transaction.
+
+        The pump asks this about a job that ignores its timeout, because that transaction's locks
+        may block other jobs. The answer goes into the pump's warnings and heartbeats.
+        """
         assignment = self._find_running(lease_id)
         return None if assignment is None else assignment.find_own_transaction()
 
@@ -119,7 +125,8 @@ class EvidenceCollector:
         failure = outcome.failure
         sample = assignment.timeout_sample or assignment.sample
         # A lapsed outcome is that of a lost attempt. It needs a failure to which the stack can be
-        # added.
+        # added. An empty fingerprint makes the store use the outcome's kind, as it does without a
+        # failure. So these losses stay in one failure group, whether or not they have a sample.
         if sample and outcome.kind is OutcomeKind.LAPSED:
             failure = failure or LOST_ATTEMPT_FAILURE._replace(fingerprint="")
         return outcome._replace(

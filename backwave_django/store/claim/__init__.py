@@ -47,13 +47,16 @@ What always holds
 The claim visits the levels in order, so priorities hold for any number of keys. These rules hold
 for any values of ``ClaimTuning``:
 
-- What a pump remembers, or has no room to remember, never keeps a job from starting. Each due keyed
-  job is unshelved, on an unread shelf, ahead of a scan, in a remembered subqueue, or covered by the
-  note about forgotten ones. A claim is exhausted only when none of these can have a job to start.
+- What a pump remembers, or has no room to remember, never keeps a job from starting, because the
+  pump can always find a due keyed job. The job is unshelved, or on a shelf that the pump has yet to
+  read, or ahead of a *scan*, which reads a level page by page. Or else its subqueue is remembered,
+  or was dropped from memory, in which case the pump has noted where to scan for it. A claim is
+  *exhausted*, which means that nothing more can start, only when it has ruled out all of these.
 - A pump that is still reading a large blocked backlog starts a job out of order rather than stay
-  idle. Otherwise priorities hold, and shares and keys take turns. A short-lived pump begins its
-  turns at a random point, so that they also go round across restarts, and reads the backlog before
-  it has used up half of its jobs, so that no job is passed over in every run.
+  idle. Otherwise priorities hold, and shares and keys take turns.
+- A pump that ends after a few jobs begins its turns at a random point, so that each restart does
+  not serve the same shares and keys. With ``max_jobs``, it starts at most half of its jobs out of
+  order, so that no job is passed over in every run.
 - ``--once`` and ``--drain`` repeat the claim until it is exhausted or their slots are full. So they
   never end while a job could start.
 - A change to a limit or a hold applies at the next poll, and makes the claim measure only the keys
@@ -68,8 +71,14 @@ Where to read on
 the ``permits``. While a long transaction makes complete reads slow, a pump makes them less often:
 see ``floors``. For limits that jobs keep while they wait, see ``core.limits.kept``.
 
-Why the database says which jobs are shelved, but only memory says why: no index order can tell a
-slow transaction's job from the blocked ones around it, so that takes a write per blocked job. But
-a stored reason would have to be rewritten whenever a limit changes, or the next of a job's keys
-fills up, and pumps with different code would disagree about it.
+Why shelves are stored
+----------------------
+
+A pump cannot simply remember how far it has read. A slow transaction may commit a new job whose due
+time is among the blocked jobs that the pump has passed, and no index order tells it from those. So
+each blocked job is marked as shelved in the database, at the cost of one write.
+
+The reason why a job is blocked stays in memory. A stored reason would have to be rewritten whenever
+a limit changes, or the next of a job's keys fills up, and pumps with different code would disagree
+about it.
 """

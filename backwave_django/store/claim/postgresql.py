@@ -3,6 +3,8 @@
 A claim picks due jobs in one index range for each *subqueue*, which has the jobs of one queue,
 priority, share and limit key, and leases them. A job with a share or a limit key is *keyed*, and
 any other is *plain*. Each range begins at a *floor*, below which the pump expects only dead rows.
+A *level* is the jobs of one queue and priority. A *survey* finds the levels that have due jobs, and
+the *fast path* saves that statement by reusing the last survey.
 
 ``LIMIT`` is a parameter, so that claims of all sizes share one plan, which is made once: see
 ``report/postgresql.py``. The end of the module updates the *buckets* that count a rate's use.
@@ -78,10 +80,15 @@ pick AS MATERIALIZED (
       AND {is_claimable}
     ORDER BY b.due_at, b.id LIMIT %(size)s FOR UPDATE SKIP LOCKED) j LIMIT %(size)s),
 """
-# Keyed jobs are read as in ``SELECT_CLAIMABLE_JOBS``, and locked if they are unchanged. The lock
-# finds them by their address, because a plan made over an empty table may look IDs up in any index.
-# The read goes further than the count, to get past the jobs that other claims have locked.
-# If they have locked more than those 64, this statement merely leases fewer jobs than it could.
+# This first half picks up to ``wanted`` jobs from each subqueue ``s``. The first part of the union
+# serves a plain subqueue, and the second part a keyed one.
+#
+# ``{jobs_of_subqueue}`` yields the row addresses (``ctid``) of a keyed subqueue's claimable jobs,
+# oldest first and without locking them. Each job is then locked if it is unchanged. The lock finds
+# it by its address, because a plan made over an empty table may look IDs up in any index.
+# The read takes 64 more jobs than are wanted, to get past those that other claims have locked.
+# If they have locked more than that, this statement merely leases fewer jobs than it could.
+#
 # IS TRUE hides a condition from the planner, which could otherwise choose a partial index for it.
 # ``{is_own}`` checks that the database belongs to this pump's environment. In the statement above,
 # ``{may_queue_start}`` includes that check.
@@ -198,7 +205,10 @@ LEASE_JOBS_PER_SUBQUEUE: Final = Statement(
 def claim_by_fast_path(
     session: Session, request: ClaimRequest, *, now: datetime
 ) -> list[LeasedJob] | None:
-    """Lease plain jobs without a survey, or return ``None`` if a survey is needed."""
+    """Lease plain jobs from the subqueues that the last survey found, without a new survey.
+
+    Return ``None`` if a new survey is needed.
+    """
     subqueues = begin_fast_claim(session.get_state(FastPathCache), request, now=now)
     if not subqueues:
         return None
@@ -214,7 +224,13 @@ def lease_unlimited(
     limit: int,
     now: datetime,
 ) -> list[LeasedJob]:
-    """Lease up to ``limit`` jobs from plain subqueues, except in paused or limited queues."""
+    """Lease up to ``limit`` jobs from plain subqueues, except in paused or limited queues.
+
+    A claim that could not take the fast path calls this after its survey, for the levels that need
+    no limit checked. The statement is that of the fast path, but the caller picks the subqueues.
+    """
+    # The caller has just surveyed these levels for keyed jobs. Passing ``now`` turns off the
+    # statement's own check for them, because no job that is due can be due after ``now``.
     query = build_claim_query(session, request, subqueues, limit=limit, keyed_after=now, now=now)
     return _unpack_claimed_rows(session, session.executor.fetch(*query))
 
@@ -262,7 +278,11 @@ def lease(
     limit: int,
     now: datetime,
 ) -> dict[Subqueue, list[LeasedJob]]:
-    """Lease the first jobs of subqueues; see ``ClaimTables.lease``."""
+    """Lease the first claimable jobs of plain or keyed subqueues, and return them by subqueue.
+
+    Each subqueue gives at most its number in ``counts``, and all together at most ``limit``. This
+    checks no concurrency limit or rate, so the counts must already allow for those.
+    """
     subqueues = list(counts)
     # The statement takes one array for each field of a subqueue.
     queues, priorities, shares, keys = map(list, zip(*subqueues, strict=True))
@@ -346,8 +366,11 @@ def _retry_policies_to_json(policies: tuple[tuple[str, str], ...]) -> str:
     return json.dumps(dict(policies))
 
 
-# If another writer commits between this statement's start and its lock, PostgreSQL checks the
-# conditions again on that writer's version of the row.
+# The two statements of ``try_replace_bucket``. Each returns a row only if it has written one.
+#
+# The update requires that the bucket still has the ``old_`` values. If another writer commits
+# between the statement's start and its lock, PostgreSQL checks the conditions again on that
+# writer's version of the row.
 #
 # ``{locked:keys}`` tries to take the limit key's advisory lock. A claim holds that lock from
 # reading the bucket until it has written it back, and would overwrite any change in between.
@@ -384,7 +407,16 @@ RETURNING {clock} AS clock
 def try_replace_bucket(
     session: Session, key: str, *, old: RateBucket | None, new: RateBucket, until: datetime | None
 ) -> datetime | None:
-    """Count tokens or calls in one statement; see ``Database.try_replace_bucket``."""
+    """Store ``new`` as the bucket of ``key`` if that is still ``old``, as a compare-and-swap.
+
+    Permits and ``ctx.throttle`` use this to count against a rate without a transaction. ``old`` is
+    ``None`` if the key had no bucket. ``until`` is an optional deadline for the write, by the
+    database's clock, for a permit that might otherwise reach its job too late.
+
+    Return the database's time of the write. Return ``None`` and change nothing if the bucket has
+    changed, if another transaction has locked the key, or if ``until`` has passed. The caller then
+    takes the slower way of locking the key and reading the bucket again.
+    """
     parameters = {**build_bucket_row(key, new), "keys": [key], "until": until}
     if old is None:
         rows = session.executor.fetch(_INSERT_BUCKET, parameters)

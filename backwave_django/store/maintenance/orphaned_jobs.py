@@ -108,14 +108,14 @@ def _release_or_end_jobs(
 ) -> None:
     """Schedule the jobs again, and then end those that may not run again."""
     rows = []
-    released = []
+    rescheduled_rows = []
     endings = {}
     for job in jobs:
         next_state, failure = decide_after_interruption(_build_interruption(job, now), now=now)
         row = _build_orphan_row(job, next_state.due_at, failure, spent=spent[job.id], now=now)
         rows.append(row)
         if next_state.cause is None:
-            released.append(row)
+            rescheduled_rows.append(row)
         else:
             endings[job.id] = Ending(
                 kind=OutcomeKind.RELEASED,
@@ -123,8 +123,10 @@ def _release_or_end_jobs(
                 cause=next_state.cause,
                 failure=failure,
             )
+    # Even the jobs that will end are released first. That counts their interruption, and
+    # ``end_jobs`` takes only jobs that are not running. It also inserts their outcomes itself.
     session.executor.execute_many(_RELEASE_ORPHANED_JOB, rows)
-    session.executor.execute_many(INSERT_OUTCOME, released)
+    session.executor.execute_many(INSERT_OUTCOME, rescheduled_rows)
     lease_gone = (LEASE_GONE_FAILURE.fingerprint, LEASE_GONE_FAILURE)
     failing = {job.id: lease_gone for job, row in zip(jobs, rows, strict=True) if row["failed_at"]}
     record_failures_of_jobs(session, failing, now=now)

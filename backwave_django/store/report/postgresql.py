@@ -29,7 +29,7 @@ from backwave_django.store.sql.statements import Statement, fill_sql
 
 
 class ReportRow(NamedTuple):
-    """The database's result for one recorded outcome, in the order of the batch.
+    """The database's result for one reported outcome, in the order of the batch.
 
     ``final`` is the job's new state, or ``None`` if the outcome was not recorded. Then ``busy``
     says whether the lease and the job still exist. ``queued`` is the job's new ``SettleQueue`` row.
@@ -51,10 +51,9 @@ class ReportRow(NamedTuple):
 #
 # A counter reaches its column's largest value only if somebody edits the row. Without ``LEAST``,
 # the overflow of that one job would fail the whole batch.
-# ``unroutable_since`` is when a pump first found that it could not run the job. It is cleared once
-# the job's function has begun, and ``keeps_clock`` leaves it unchanged. A release says nothing
-# about whether the job works, so it keeps the last failure's ``fingerprint`` unless it has one
-# itself.
+#
+# A release says nothing about whether the job works, so it keeps the last failure's ``fingerprint``
+# unless it has one itself.
 _UPDATE_JOB_SQL: Final = """
 UPDATE {job} j SET state = v.final, cause = v.reason, shelf = NULL,
   spent = v.spent + v.uses_attempt::int,
@@ -82,6 +81,8 @@ UPDATE {job} j SET state = v.final, cause = v.reason, shelf = NULL,
     WHEN v.kind = 'released' AND v.fingerprint IS NOT NULL THEN %(now)s
     WHEN v.kind = 'released' THEN j.failed_at END
 """
+# If one call of a job function has served several jobs, ``leader`` is the first of them. The
+# leader's own outcome lists the others in ``followers``.
 _INSERT_HISTORY_SQL: Final = """
 INSERT INTO {outcome} (job_id, run, attempt, kind, state, cause, pump_id, started_at,
   finished_at, error_class, message, traceback, fingerprint, log, next_due_at, leader, followers)
@@ -95,6 +96,11 @@ _DO_LEASE_AND_JOB_EXIST_SQL: Final = """(SELECT true FROM {lease} l WHERE l.id =
 # their jobs and picks each job's ``final`` state. Then the leases are deleted (``released``), the
 # jobs updated (``applied``) and the outcomes inserted (``history``). Ended jobs that have waiting
 # children go into the settle queue (``queued``).
+#
+# ``unroutable_since`` is when a pump first found that it could not run the job. It is cleared once
+# the job's function has begun, so it stays unchanged in two cases. ``{bodiless}`` lists the kinds
+# of outcome for which no function has begun. ``keeps_clock`` is passed by the sweep that releases
+# leases of which their pump never learned, as when the answer to a claim was lost.
 APPLY_OUTCOMES: Final = Statement(
     fill_sql(
         """
