@@ -105,7 +105,8 @@ class Message(Struct, frozen=True, kw_only=True):
     content_type: str | None = None
     content_encoding: str | None = None
     body: Any
-    #: How many runs of the job had used no attempt when a retry stored this message.
+    #: How many runs of the job had used no attempt, such as snoozes, when a retry stored this
+    #: message. Only the runs beyond these and the retries make it count as ``redelivered``.
     unused_runs: int = 0
 
     def __repr__(self) -> str:
@@ -118,9 +119,11 @@ class Message(Struct, frozen=True, kw_only=True):
         return seconds
 
     def to_payload(self, names: Sequence[str]) -> str:
-        """Return the payload of the job.
+        """Return the payload of the job. ``names`` are the task's positional parameters.
 
-        ``names`` are the task's positional parameters.
+        A JSON body becomes the job's arguments, and its ``embed`` is stored with the envelope. Any
+        other body is stored whole with the envelope, and the job gets no arguments. If arguments
+        are hidden, the job gets masks instead, and ``masks`` names the custom headers.
         """
         envelope = {name: getattr(self, name) for name in self.__struct_fields__ if name != "body"}
         if not self.unused_runs:
@@ -128,7 +131,7 @@ class Message(Struct, frozen=True, kw_only=True):
         parts = self._decode_json_body()
         hides_args = self._has_custom_repr("argsrepr")
         hides_kwargs = self._has_custom_repr("kwargsrepr")
-        # Pages and reports treat the mask as any secret. The values are in the message.
+        # Pages and reports mask any ``Secret``. This one is empty, because the body has the values.
         mask = Secret("")
         is_hidden = hides_args or hides_kwargs
         if is_hidden:
@@ -163,13 +166,18 @@ class Message(Struct, frozen=True, kw_only=True):
         """Return the arguments in this message's ``request`` that a custom ``argsrepr`` hides."""
         hidden: list[object] = []
         if self._has_custom_repr("argsrepr"):
-            hidden += _list_unquoted(request.args, text=str(self.headers["argsrepr"]))
+            hidden += _list_values_not_shown(request.args, text=str(self.headers["argsrepr"]))
         if self._has_custom_repr("kwargsrepr"):
-            hidden += _list_unquoted(request.kwargs.values(), text=str(self.headers["kwargsrepr"]))
+            hidden += _list_values_not_shown(
+                request.kwargs.values(), text=str(self.headers["kwargsrepr"])
+            )
         return hidden
 
     def with_custom_reprs_from(self, earlier: dict[str, Any]) -> Message:
-        """Return this message with the custom ``argsrepr`` that its ``earlier`` headers had."""
+        """Return this message with the custom reprs that its ``earlier`` headers had.
+
+        A task that sends itself again, as for a retry, thereby keeps its arguments hidden.
+        """
         custom_reprs = {
             k: v
             for k, v in earlier.items()
@@ -203,10 +211,11 @@ class Message(Struct, frozen=True, kw_only=True):
             headers = envelope["headers"]
             masks = envelope.get("masks", ())
             for key in ("argsrepr", "kwargsrepr"):
-                if headers.get(key) is not None:  # A requeue stores the message again.
-                    headers[key] = (_CustomArgsRepr if key in masks else _DefaultArgsRepr)(
-                        headers[key]
-                    )
+                # JSON has dropped the marker class, which ``to_payload`` needs if the message is
+                # stored again, as by a requeue.
+                if headers.get(key) is not None:
+                    marker_class = _CustomArgsRepr if key in masks else _DefaultArgsRepr
+                    headers[key] = marker_class(headers[key])
             if "embed" in envelope:
                 # Rebuild the JSON list ``[args, kwargs, embed]``. ``embed`` is already encoded.
                 envelope["body"] = f"{json.dumps([args, kwargs])[:-1]}, {envelope.pop('embed')}]"
@@ -244,7 +253,8 @@ class Message(Struct, frozen=True, kw_only=True):
         request = request_class(
             message, app=task.app, task=task, hostname=HOSTNAME, body=body, decoded=True
         )
-        request.request_dict.update(body[2] or {}, is_eager=False)
+        embed = body[2] or {}
+        request.request_dict.update(embed, is_eager=False)
         return request
 
     def get_datetime_header(self, header: str, app: Any) -> datetime | None:
@@ -263,8 +273,12 @@ class Message(Struct, frozen=True, kw_only=True):
         return stamp_revocation_keys(self.headers.get("stamps") or {})
 
 
-def _list_unquoted(values: Iterable[object], *, text: str) -> list[object]:
-    """Return ``values`` without the strings and integers that ``text`` has as whole literals."""
+def _list_values_not_shown(values: Iterable[object], *, text: str) -> list[object]:
+    """Return the ``values`` that a custom repr hides.
+
+    If its ``text`` has a string or an integer as a whole literal, that value is no secret. Of the
+    arguments ``(7, 'hunter2')``, the text ``(7, '***')`` hides only the second.
+    """
     shown: set[object] = set()
     for match in _LITERAL_PATTERN.finditer(text):
         shown.add(match["string"] if match["integer"] is None else int(match["integer"]))

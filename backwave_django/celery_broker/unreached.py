@@ -38,7 +38,7 @@ def fail_unreached_tasks(
 
 
 def list_body_steps(body: Any) -> list[Any]:
-    """Return a chord's body and the steps that follow it, in their order."""
+    """Return a chord's body and the steps that follow it, which Celery stores last to first."""
     return [body, *reversed(body.options.get("chain") or ())]
 
 
@@ -46,16 +46,18 @@ def fail_chord_body(backend: Any, group_id: str, body: Any, error: Exception) ->
     """Fail a chord's body and all that follows it, and call the body's errbacks."""
     steps = list_body_steps(body)
     errbacks = _list_body_errbacks(group_id, body)
-    # Celery gives a chord's errbacks to the chords in its header too. Only one may call them.
-    # This comes first, because telling an outer chord of the failure may end that chord.
+    # If this chord is in the header of another, Celery has given it the outer chord's errbacks.
+    # Mark them, so that the outer chord does not call them again. That must happen first, because
+    # telling the outer chord of the failure may end it at once.
     requests = iter_unreached_tasks(steps, backend.app)
     for outer_id in {request.group for request in requests if request.chord}:
         for errback in _find_errbacks(body):
             tables.try_create_marker(_inner_errback_key(outer_id, errback))
     fail_unreached_tasks(backend, steps, error)
-    body.set(link_error=errbacks)  # Celery looks only there.
-    # Celery revokes the members of a body that is a group. We take those revocations
-    # back, because a requeue could otherwise never run the body.
+    # ``chord_error_from_stack`` calls the errbacks, and looks for them only in this option.
+    body.set(link_error=errbacks)
+    # It also revokes the members of a body that is a group. We take those new revocations back,
+    # because a requeue could otherwise never run the body.
     members = iter_unreached_tasks([body], backend.app) if body.subtask_type == "group" else ()
     keys = [revocation_key(request.id) for request in members]
     revoked_before = tables.read_stored_values(keys)
@@ -103,6 +105,8 @@ def _iter_tasks(signature: Any, place: dict[str, Any] | None, app: Any) -> Itera
                 yield from _iter_tasks(member, place, app)
         case "chord":
             members = getattr(signature.tasks, "tasks", signature.tasks)  # a group, or a list
+            # The members belong to this chord, so only its last step can have a place in an outer
+            # one.
             steps = [*members, *filter(None, [signature.body])]
             yield from _iter_tasks_of_steps(steps, place, app)
         case _:

@@ -93,7 +93,7 @@ class BlockerFinder:
         self._keys = keys
         self._clock = clock
         self._pause_details = pause_details
-        self._read_holders = cache(_read_jobs_holding_limit)
+        self._read_running_job_ids = cache(_read_running_job_ids)
         self._describe_holders = cache(partial(describe_holders, clock=clock))
         # These assignments fill the cached properties below, which then read nothing.
         if queue_rows is not None:
@@ -188,11 +188,11 @@ class BlockerFinder:
     def _describe_full_limit(self, view: LimitView) -> str:
         assert view.effective.number_from is not None
         sentences = [describe_reached_concurrency_limit(view)]
-        holders = self._read_holders(view.key)
-        params = {"jobs": ", ".join(map(str, holders[:MAX_HOLDERS]))}
-        if len(holders) > MAX_HOLDERS:
+        running = self._read_running_job_ids(view.key)
+        params = {"jobs": ", ".join(map(str, running[:MAX_HOLDERS]))}
+        if len(running) > MAX_HOLDERS:
             sentences.append(_("Held by %(jobs)s and others.") % params)
-        elif holders:
+        elif running:
             sentences.append(_("Held by %(jobs)s.") % params)
         return " ".join([*sentences, describe_limit_source(view.key, view.effective.number_from)])
 
@@ -239,9 +239,10 @@ def _describe_rate(view: LimitView) -> str:
     return f"{text} {describe_limit_source(view.key, view.effective.rate_from)}"
 
 
-def _read_jobs_holding_limit(key: str) -> list[UUID]:
+def _read_running_job_ids(key: str) -> list[UUID]:
     """Return up to ``MAX_HOLDERS + 1`` jobs that are running under the limit of ``key``."""
     queue = parse_queue_key(key)
+    # A lease with a ``leader`` shares another job's batch call, and takes no slot.
     leases = Lease.objects.using(get_config().database).filter(leader=None)
     holding_leases = (
         leases.filter(has_limit_key_condition(key)) if queue is None else leases.filter(queue=queue)

@@ -117,6 +117,7 @@ def _replace_codes_and_values(text: str, replace: Callable[[str, re.Match[str]],
 def _replace_value_with_ellipsis(text: str, match: re.Match[str]) -> str:
     """Return a matched error code or name unchanged, and "…" for a value such as an ID."""
     start, end = match.span()
+    # A number that looks like an HTTP status is an ID after all in "Shipment 404 was lost".
     is_id = (
         match["status"]
         and _NOUN_BEFORE_ID_PATTERN.search(text[:start][-40:])
@@ -125,7 +126,7 @@ def _replace_value_with_ellipsis(text: str, match: re.Match[str]) -> str:
     return text[start:end] if match["code"] and not is_id else f"{match['noun'] or ''}…"
 
 
-def _read_message(message: str | None) -> str:
+def _mask_start_of_message(message: str | None) -> str:
     """Return the start of a message with its secrets masked, so that no code depends on them."""
     return mask_text((message or "")[:_MAX_COMPARED_CHARS])
 
@@ -146,17 +147,17 @@ def _split_message(message: str | None) -> tuple[str, list[str]]:
         values.append(text[match.start() : match.end()])
         return _replace_value_with_ellipsis(text, match)
 
-    line = _replace_codes_and_values(_read_message(message), replace)
+    line = _replace_codes_and_values(_mask_start_of_message(message), replace)
     return line[:_MAX_NORMALIZED_LENGTH], values
 
 
 def merge_error_messages(messages: Sequence[str | None], *, total: int = 0) -> str:
     """Merge similar error messages into one line.
 
-    Where they differ, the line shows up to three of the values. ``total`` is the number of messages
-    that these represent.
+    Where they differ, the line shows up to three of the values, as in "order 7 | 9 not found", or
+    else "…". ``messages`` may be a sample, and ``total`` is then the number of all messages.
     """
-    texts = list(map(_read_message, messages))
+    texts = list(map(_mask_start_of_message, messages))
     values_per_message = (
         [text[slice(*match.span())] for match in _find_error_codes_and_values(text)]
         for text in dict.fromkeys(texts)
@@ -167,6 +168,7 @@ def merge_error_messages(messages: Sequence[str | None], *, total: int = 0) -> s
     max_values = min(_MAX_DISTINCT_VALUES_SHOWN, max(total, len(texts)) // 2)
 
     def format_values(text: str, match: re.Match[str]) -> str:
+        # This is called for each match in the first message, and so once for each position.
         values = sorted(set(next(values_per_position)))
         is_few = len(values) == 1 or len(values) <= max_values
         return " | ".join(values) if is_few else _replace_value_with_ellipsis(text, match)
@@ -273,6 +275,8 @@ def _group_unmasked_errors(
         groups[failure, normalized].append(job_id)
         for position, value in enumerate(values):
             seen = values_by_position[failure, normalized, position]
+            # A merged line depends only on the distinct values at each position. One more than it
+            # can show is enough to prove that there are too many.
             if len(seen) <= _MAX_DISTINCT_VALUES_SHOWN and value not in seen:
                 seen.add(value)
                 representatives.add(job_id)
@@ -280,7 +284,10 @@ def _group_unmasked_errors(
 
 
 def sort_by_error_frequency(job_ids: Sequence[UUID]) -> list[UUID]:
-    """Return the job IDs, sorted so that jobs with the commonest error message come first."""
+    """Return the job IDs, sorted so that jobs with the commonest error message come first.
+
+    A trial requeue takes its few jobs from the front.
+    """
     jobs = Job.objects.using(get_config().database).annotate(
         text=last_error_expression("message"), secret_payload=secret_payload_expression()
     )

@@ -72,7 +72,8 @@ def save_changes_of_slot_keys(session: Session, keys: Collection[str], *, number
     executor = session.executor
     changes = [{"key": key, "number": number} for key in sorted(keys)]
     executor.execute_many(_UPSERT_NUMBERED_CHANGE, changes)
-    # The lower bound skips the operators' old changes, which stay.
+    # Delete the old notes of slot keys. The notes of other keys stay for ever, so the lower bound
+    # keeps this from reading all of them each time.
     bounds = {"oldest": number - 2 * _NUMBERS_KEPT, "newest": number - _NUMBERS_KEPT}
     old = executor.fetch(_SELECT_OLD_CHANGES, bounds)
     if old_keys := [change.key for change in old if parse_slot_key(change.key)]:
@@ -94,7 +95,10 @@ def record_limit_changes(session: Session, keys: Iterable[str]) -> None:
 
 
 def read_limit_changes(session: Session, *, after: int, now: datetime) -> tuple[set[str], int]:
-    """Return the changed keys and patterns; see ``ClaimTables.read_limit_changes``."""
+    """Return the keys and patterns whose notes have a number above ``after``, or none yet.
+
+    Also return the number to pass as ``after`` next time. A change may be returned more than once.
+    """
     executor = session.executor
     changes = executor.fetch(SELECT_LIMIT_CHANGES, {"after": after})
     # Number the new notes, unless another pump is doing so. Then read them again.

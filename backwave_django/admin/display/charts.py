@@ -93,6 +93,7 @@ def activity_chart(history: AttemptHistory, marks: Sequence[ChartMarker]) -> Cha
     min_side = max(max_succeeded, max_failed) // MAX_AXIS_RATIO + 1
     above = max(max_succeeded, min_side) if max_succeeded else 0
     below = max(max_failed, min_side) if max_failed else 0
+    # Each side has a margin, because a tiny bar is stretched to the minimum height.
     scale = (CHART_HEIGHT - 2 * MIN_BAR_HEIGHT) / (above + below or 1)
     zero_line = CHART_HEIGHT - MIN_BAR_HEIGHT - below * scale if below else CHART_HEIGHT
     bars = []
@@ -106,10 +107,12 @@ def activity_chart(history: AttemptHistory, marks: Sequence[ChartMarker]) -> Cha
                 y = zero_line - height if kind == "good" else zero_line
                 bars.append(make_bar((index * BAR_PITCH, y), (BAR_PITCH - 1, height), kind, title))
     notes = tuple(f"{format_period_time(history, mark.at)} {mark.text}" for mark in marks)
-    # A mark is a thin line of full height, at the time of something that happened.
+    # A mark is a thin line of full height, at the time of something that happened. Its width is a
+    # fixed fraction of the chart's.
+    mark_width = history.span.steps / 50
     for mark, note in zip(marks, notes, strict=True):
         x = (mark.at - history.total.at) / history.span.step * BAR_PITCH
-        bars.append(make_bar((x, 0), (history.span.steps / 50, CHART_HEIGHT), "mark", note))
+        bars.append(make_bar((x, 0), (mark_width, CHART_HEIGHT), "mark", note))
     # The scale has a line at zero, and one at the peak of each side. A side that was enlarged gets
     # none, because readers would take its label for a count.
     levels: dict[float, str] = {}
@@ -162,16 +165,14 @@ def duration_percentiles_chart(
 def _build_time_series_chart(
     history: AttemptHistory, label: str, bars: list[Bar], levels: dict[float, str]
 ) -> Chart:
+    # Four evenly spaced periods get a label. The negative step begins with the oldest.
+    labelled_periods = history.periods[:: -history.span.steps // 4]
     return Chart(
         width=f"{history.span.steps * BAR_PITCH}",
         height=f"{CHART_HEIGHT}",
         label=label,
         bars=tuple(bars),
-        ticks=tuple(
-            format_period_time(history, period.at)
-            # Four evenly spaced periods get a label, beginning with the oldest.
-            for period in history.periods[:: -history.span.steps // 4]
-        ),
+        ticks=tuple(format_period_time(history, period.at) for period in labelled_periods),
         levels=tuple((f"{y:g}%", text) for y, text in levels.items()),
     )
 
@@ -183,6 +184,9 @@ def _format_success_and_failure_counts(runs: AttemptStats) -> str:
 
 #: Failures are taller than successes, so that colour is not the only cue.
 _RUN_BAR_HEIGHTS: Final = {"good": 10, "bad": 18, "open": 6}
+_RUN_CHART_HEIGHT: Final = max(_RUN_BAR_HEIGHTS.values())
+_RUN_BAR_WIDTH: Final = 6
+_RUN_BAR_PITCH: Final = _RUN_BAR_WIDTH + BAR_GAP
 
 
 def recent_runs_chart(runs: Sequence[ScheduledRun]) -> Chart | None:
@@ -196,14 +200,12 @@ def recent_runs_chart(runs: Sequence[ScheduledRun]) -> Chart | None:
     for index, run in enumerate(reversed(runs)):
         kind = _css_class_for_state(run.state)
         title = f"{monitor.to_local_time(run.scheduled_for):%Y-%m-%d %H:%M}: {run.label}"
-        bars.append(
-            make_bar(
-                (index * 8, 18 - _RUN_BAR_HEIGHTS[kind]), (6, _RUN_BAR_HEIGHTS[kind]), kind, title
-            )
-        )
+        height = _RUN_BAR_HEIGHTS[kind]
+        position = (index * _RUN_BAR_PITCH, _RUN_CHART_HEIGHT - height)
+        bars.append(make_bar(position, (_RUN_BAR_WIDTH, height), kind, title))
     states = Counter(run.label for run in runs)
     label = ", ".join(f"{number} {state}" for state, number in states.most_common())
-    return Chart(f"{len(runs) * 8}", "18", label, tuple(bars))
+    return Chart(f"{len(runs) * _RUN_BAR_PITCH}", f"{_RUN_CHART_HEIGHT}", label, tuple(bars))
 
 
 def _css_class_for_state(state: JobState) -> str:
@@ -215,6 +217,8 @@ def _css_class_for_state(state: JobState) -> str:
 #: The height of the attempts chart, which fits a table row, and the minimum height of its failures.
 _SPARKLINE_HEIGHT: Final = 24
 _MIN_FAILED_HEIGHT: Final = 1.5
+_SPARKLINE_BAR_WIDTH: Final = 5
+_SPARKLINE_BAR_PITCH: Final = 6
 
 
 def attempts_sparkline(history: AttemptHistory) -> Chart | None:
@@ -232,27 +236,24 @@ def attempts_sparkline(history: AttemptHistory) -> Chart | None:
             max(_SPARKLINE_HEIGHT * runs.number / maximum, MIN_BAR_HEIGHT) if runs.number else 0
         )
         failure_ratio = runs.failed / runs.number if runs.number else 0
-        failed = 0.0
+        failed_height = 0.0
         if failure_ratio:
-            failed = min(max(total_height * failure_ratio, _MIN_FAILED_HEIGHT), total_height)
+            failed_height = min(max(total_height * failure_ratio, _MIN_FAILED_HEIGHT), total_height)
         title = (
             f"{format_period_time(history, runs.at)}: {_format_run_count(runs.number, runs.failed)}"
         )
-        if total_height > failed:
-            bars.append(
-                make_bar(
-                    (index * 6, _SPARKLINE_HEIGHT - total_height),
-                    (5, total_height - failed),
-                    "good",
-                    title,
-                )
-            )
-        if failed:
-            bars.append(
-                make_bar((index * 6, _SPARKLINE_HEIGHT - failed), (5, failed), "bad", title)
-            )
+        # The failures are the lower part of the period's bar, and the other attempts the upper.
+        x = index * _SPARKLINE_BAR_PITCH
+        if total_height > failed_height:
+            size = (_SPARKLINE_BAR_WIDTH, total_height - failed_height)
+            bars.append(make_bar((x, _SPARKLINE_HEIGHT - total_height), size, "good", title))
+        if failed_height:
+            size = (_SPARKLINE_BAR_WIDTH, failed_height)
+            bars.append(make_bar((x, _SPARKLINE_HEIGHT - failed_height), size, "bad", title))
     label = _format_run_count(history.total.number, history.total.failed)
-    return Chart(f"{len(periods) * 6}", f"{_SPARKLINE_HEIGHT}", label, tuple(bars))
+    return Chart(
+        f"{len(periods) * _SPARKLINE_BAR_PITCH}", f"{_SPARKLINE_HEIGHT}", label, tuple(bars)
+    )
 
 
 def _format_run_count(number: int, failed: int) -> str:
@@ -336,7 +337,7 @@ def upcoming_runs_chart(schedules: Iterable[ScheduleView], *, clock: datetime) -
         label=notes[0],
         bars=_build_upcoming_run_bars(names, begin=begin),
         ticks=tuple(
-            format_time_of_day(begin + hours * 4 * QUARTER_HOUR)
+            format_time_of_day(begin + timedelta(hours=hours))
             for hours in range(0, HOURS_PER_DAY, 6)
         ),
         notes=tuple(notes),

@@ -189,7 +189,9 @@ class JobChangeList(KeysetChangeList):
 
     def get_results(self, request: HttpRequest) -> None:
         """Read one page, the errors of its failing jobs, and the arguments if they are shown."""
-        if self.state is not None:  # The other columns of times are empty in this tab.
+        # A state's tab shows only the time by which it can be sorted, and only the tabs of finished
+        # jobs show how long they ran.
+        if self.state is not None:
             empty_columns = {"due", "ended"} - {self._sortable_column}
             if self.state not in TERMINAL_JOB_STATES:
                 empty_columns.add("ran")
@@ -262,7 +264,8 @@ class JobChangeList(KeysetChangeList):
         # If the scan ran out of time, and only the search and the tab narrow the list, fill the
         # page with the jobs whose unique key or type matches. Indexes find those at any age.
         # ``named`` is set if the term is from the search box, which also finds keys and types.
-        if page.stopped and self.wanted.named and {*self.wanted.texts} <= {"search", "state"}:
+        has_no_other_filter = {*self.wanted.texts} <= {"search", "state"}
+        if page.stopped and self.wanted.named and has_no_other_filter:
             rows = self.queryset.filter(search_term_condition(self.term))
             free_rows = self.page_size - len(page.rows)
             page.rows.extend(
@@ -297,15 +300,23 @@ class JobChangeList(KeysetChangeList):
 
     @property
     def tabs(self) -> list[JobListTab]:
-        """The tabs above the list.
+        """The tabs above the list: "All", the three timings, and then the states.
 
-        A rare state has one only if it is selected, or may match.
+        A rare state has a tab only if it is selected, or may have matching jobs.
         """
         numbers = self._tab_counts()
 
         def may_match(state: str) -> bool:
+            # If the matching jobs were not counted, go by all jobs in that state.
             number = numbers[state] if state in numbers else self._counts_by_state[JobState(state)]
             return number.more or bool(number)
+
+        def has_tab(state: str) -> bool:
+            is_selected = state == self.state and not self.timing
+            if is_selected or state in _STATES_ALWAYS_SHOWN:
+                return True
+            # The three timings together stand for the scheduled jobs.
+            return state != JobState.SCHEDULED and may_match(state)
 
         return [
             self._build_tab(_("All"), None),
@@ -316,10 +327,7 @@ class JobChangeList(KeysetChangeList):
             *(
                 self._build_tab(label, numbers.get(state), state)
                 for state, label in STATE_CHOICES
-                # The three timings together stand for the scheduled jobs.
-                if (state == self.state and not self.timing)
-                or state in _STATES_ALWAYS_SHOWN
-                or (state != JobState.SCHEDULED and may_match(state))
+                if has_tab(state)
             ),
         ]
 
@@ -424,6 +432,8 @@ def parse_job_conditions(request: HttpRequest, *, now: datetime) -> monitor.JobC
     elif term:
         if conditions.setdefault(SEARCH, term) != term:
             raise InvalidOption(SEARCH, "...", _("use each condition once"))
+        # Besides arguments and errors, the search box finds the jobs that the term names, or that
+        # have it as a tag, such as ``customer=42``.
         name_condition = search_term_condition(get_search_term(request))
         tag_filter = {"tag": term} if "=" in term else {}
         with suppress(InvalidOption):  # Most terms are not tags.

@@ -6,7 +6,8 @@ After a wait, a job function runs again from the top, so this sends two emails::
     ctx.wait_for("approval")
 
 A finding stops the project from starting, so only certain mistakes count. That is why most
-functions below give up on a call that may be harmless, such as an enqueue with a unique key.
+functions below give up on a call that may be harmless, such as an enqueue with a unique key. They
+also give up on a call with ``**kwargs``, which may hide such a key, and whose ``arg`` is ``None``.
 """
 
 import ast
@@ -66,7 +67,10 @@ def find_repeated_effects(source: FunctionSource) -> Iterator[Mistake]:
 def _iter_calls_before_waits(
     source: FunctionSource, statement: ast.stmt, rest: list[ast.stmt]
 ) -> Iterator[ast.Call]:
-    """Yield the calls that a statement makes in each replay, if it is followed by a wait."""
+    """Yield the calls that a statement makes in each replay, if the ``rest`` has a wait.
+
+    The calls in a loop or a list comprehension count only if a replay gets the same items.
+    """
     if isinstance(statement, ast.For) and _has_same_items(source, statement.iter):
         for index, inner in enumerate(statement.body):
             if may_leave(inner):
@@ -133,7 +137,9 @@ def may_return_in_replay(source: FunctionSource, statement: ast.stmt) -> bool:
     """Return whether a statement may be a guard that keeps a replay from the code after it."""
     if not any(isinstance(node, ast.Return) for node in walk_scope(statement)):
         return False
-    # A test of the job's arguments alone has the same result in each replay.
+    # ``if order.is_mailed: return`` may be such a guard, and so may a return in any other compound
+    # statement. ``if dry_run: return`` is not, because a test of parameters that are never
+    # reassigned has the same result in each replay.
     for node in walk_scope(statement):
         if isinstance(node, ast.Try | ast.For | ast.While | ast.Match | ast.With):
             return True
@@ -141,7 +147,8 @@ def may_return_in_replay(source: FunctionSource, statement: ast.stmt) -> bool:
             reads_state = any(
                 isinstance(each, ast.Call | ast.Attribute) for each in ast.walk(node.test)
             )
-            if reads_state or not list_names(node.test) <= source.parameters - set(source.bindings):
+            unchanged_parameters = source.parameters - set(source.bindings)
+            if reads_state or not list_names(node.test) <= unchanged_parameters:
                 return True
     return False
 
@@ -190,6 +197,7 @@ def _sends_celery_task(source: FunctionSource, call: ast.Call) -> bool:
 
 
 def _saves_new_row(source: FunctionSource, call: ast.Call) -> bool:
+    """Return whether this is the ``save()`` of a new instance that gets a new key each time."""
     row = source.expand(get_receiver(call))
     if not isinstance(row, ast.Call) or row.args or _has_unpacked_keywords(row):
         return False
@@ -200,7 +208,8 @@ def _saves_new_row(source: FunctionSource, call: ast.Call) -> bool:
     has_random_key = inspect.isfunction(key.default) and key.default.__module__ == "uuid"
     if not (isinstance(key, AutoField) or has_random_key):
         return False
-    # With a key, the second save only updates the row.
+    # If the function sets the key itself, the second save only updates the row. If it deletes
+    # anything, it may be replacing the row.
     names = {"pk", key.name, key.attname}
     for node in ast.walk(source.definition):
         is_assigned = (
@@ -220,6 +229,7 @@ def _adds_rows(source: FunctionSource, call: ast.Call) -> bool:
     if any(keyword.arg in {"ignore_conflicts", "update_conflicts"} for keyword in call.keywords):
         return False
     method = get_method_name(call)
+    # ``ignore_conflicts`` may also be passed by position, as the third argument.
     if method.endswith("bulk_create") and (call.args[2:] or _has_unpacked_keywords(call)):
         return False
     # The function may replace its rows, and a project's own method may look for them first.

@@ -6,7 +6,8 @@ A claim begins with a *survey*, which lists the *levels*: each queue and priorit
 longer read them. A *subqueue* is a level's jobs with the same share and limit keys.
 
 The *ledger* has the capacities of the limit keys that the claim has read. ``memory`` is what the
-pump remembers about keyed jobs from its earlier claims.
+pump remembers about keyed jobs from its earlier claims. ``queue_keys`` has the key of a queue's own
+limit, and is empty if the queue has none.
 """
 
 from collections.abc import Iterator, Sequence
@@ -53,11 +54,15 @@ class ClaimSearch:
             tables=tables, ledger=self._ledger, request=request, tuning=tuning, now=now
         )
         self._jobs: list[LeasedJob] = []
+        #: The limit keys for which the searches have left jobs waiting.
         self._blocking_keys: set[str] = set()
         self._queue_searches: dict[str, QueueSearch] = {}
         #: This becomes false if a level's search stops early. The claim then leases nothing more.
         self._is_complete = True
-        self._is_survey_outdated = self._needs_housekeeping = False
+        #: Whether jobs may have changed since the survey, as by this claim's own leases.
+        self._is_survey_outdated = False
+        #: Whether a later claim should shelve more jobs.
+        self._needs_housekeeping = False
 
     @property
     def _jobs_still_needed(self) -> int:
@@ -70,7 +75,8 @@ class ClaimSearch:
         survey = self._tables.survey()
         self._lease_from_levels(survey)
         if not self._jobs and self._ledger.busy:
-            # The claim that holds a key may have counted before the slot that we want was freed.
+            # A *busy* key was locked by another claim. That claim may have counted the key's jobs
+            # before the slot that we want was freed, and so leave the slot unused. So try again.
             self._ledger.retry_busy_keys()
             self._lease_from_levels(survey)
         for search in self._queue_searches.values():
@@ -78,7 +84,8 @@ class ClaimSearch:
         self._memory.make_room(
             self._request.pump_id, maximum=self._claim.tuning.max_subqueues, now=self._now
         )
-        # Jobs that a notification announced run while the next claim checks the rest.
+        # After a wake-up notification, return the jobs at once, so that they run while the next
+        # claim checks the rest.
         has_notified_jobs = self._jobs and self._request.hinted
         has_more_to_read = any(each.has_more_to_read for each in self._queue_searches.values())
         if not self._jobs_still_needed or has_notified_jobs or has_more_to_read:
@@ -131,13 +138,17 @@ class ClaimSearch:
         ]
 
     def _mark_if_exclusive(self, job: LeasedJob) -> LeasedJob:
+        """Return ``job`` as exclusive if one of the limits that this claim has read makes it so."""
         measured = self._ledger.capacities
         keys = queue_and_limit_keys(job.queue, job.limit_key)
         limits = [measured[key].limit for key in keys if key in measured]
         return job._replace(is_exclusive=is_exclusive(runs_alone=job.is_exclusive, limits=limits))
 
     def subqueues_with_freed_slots(self) -> list[Subqueue]:
-        """Return the subqueues of other pumps' queues whose reserved slot is now free."""
+        """Return the subqueues of other pumps' queues whose reserved slot is now free.
+
+        This pump cannot use such a slot, so the caller wakes the pumps that can.
+        """
         reservations = (
             capacity.reservation for capacity in self._ledger.capacities.values() if capacity.free
         )
@@ -147,7 +158,8 @@ class ClaimSearch:
     def _lease_from_levels(self, survey: Survey) -> None:
         """Lease jobs level by level.
 
-        Adjacent levels that are plain and unlimited share one read.
+        Adjacent levels that are plain and unlimited need no locks, and share one read. The others
+        are handled queue by queue, under the locks of their limit keys.
         """
 
         def queue_to_lock(level: Level) -> str | None:
@@ -178,6 +190,7 @@ class ClaimSearch:
         queues = self._memory.queues
         for queue, levels in due.items():
             name = (self._request.pump_id, queue)
+            # A queue without shelved or due keyed jobs needs no search, and no memory.
             if survey.last_shelves[queue] is None and not any(each.keyed_until for each in levels):
                 queues.pop(name, None)
                 yield from levels
@@ -220,6 +233,7 @@ class ClaimSearch:
             self._is_survey_outdated |= level.keyed_until is not None
             return False
         needed = self._jobs_still_needed
+        # With ``in_order``, nothing may be leased while unread jobs could come first.
         must_read_on = self._request.in_order and search.reader.may_have_unread_among_first(needed)
         self._is_complete = not must_read_on and search.try_lease_jobs(needed)
         queue.end_search(search)
@@ -236,6 +250,7 @@ class ClaimSearch:
         for level, memory in self._iter_known_levels(survey):
             of_level = list(filter(None, self._iter_possible_start_times(level, memory)))
             capacity = self._ledger.capacities.get(queue_key(level.queue))
+            # Under a queue limit of 0, no time is known at which the due jobs can start.
             if capacity and capacity.limit.number == 0:
                 waits_indefinitely |= any(start_at <= now for start_at in of_level)
                 of_level = [start_at for start_at in of_level if start_at > now]
@@ -270,7 +285,10 @@ class ClaimSearch:
         return {lease_id: rates for lease_id, rates in by_lease.items() if rates}
 
     def _iter_known_levels(self, survey: Survey) -> Iterator[tuple[Level, LevelCache | None]]:
-        """Yield the levels of the survey, and those whose jobs are all shelved."""
+        """Yield each level with its memory: those of the survey, and those with only shelved jobs.
+
+        The memory is ``None`` if there is none, or if the keyed jobs that it describes are gone.
+        """
         remembered = {
             (queue, priority): level
             for queue in survey.last_shelves
@@ -278,8 +296,7 @@ class ClaimSearch:
             for priority, level in of_queue.levels.items()
         }
         for level in survey.levels:
-            # A level's first two fields are its queue and priority.
-            memory = remembered.pop(level[:2], None)
+            memory = remembered.pop((level.queue, level.priority), None)
             is_current = level.keyed_until or survey.last_shelves[level.queue] is not None
             yield level, memory if is_current else None
         for (queue, priority), memory in remembered.items():
@@ -300,9 +317,13 @@ class ClaimSearch:
             return
         backlog = memory.backlog
         discovery = memory.discovery
+        # The same goes for keyed jobs that are ready or only wait for a running job to end, and for
+        # those that the pump has not read yet, or has forgotten to save memory.
         is_withheld = backlog.has_ready_keyed or backlog.openings.may_open_any_moment
         is_unread = discovery.is_large or discovery.scan or backlog.has_run_out_of_remembered()
         yield earliest if is_withheld or is_unread else None
+        # The others may start when a key that other queues keep full is tried again, or when the
+        # key that blocks them opens.
         yield memory.retry_at
         forgotten_opens_at = backlog.forgotten.opens_at if backlog.forgotten else None
         for opens_at in (backlog.openings.next_unblock_time(), forgotten_opens_at):

@@ -292,6 +292,7 @@ class Driver:
             self._claiming.record_rekeying(attempt.job, event.rekeying_took, now=self._now)
         if not isinstance(event, e.AttemptSucceeded):  # The job may soon be due again.
             next_call = event.next_call if isinstance(event, e.AttemptFailed) else None
+            # A failure may name a ``next_call``, which moves the job to another queue or priority.
             place = next_call or attempt.job
             if next_call is None or next_call.queue in self._config.queues:
                 self._claiming.announce(place.queue, -place.priority)
@@ -350,6 +351,7 @@ class Driver:
         return self._start_attempts(jobs, result.strict_rates, urgent=result.start_immediately)
 
     def _hold_calls(self, request: ClaimRequest, result: ClaimResult) -> None:
+        """Record a claim's batch calls, and delay the next poll if it could take no more."""
         for job in result.jobs:
             if job.batch_key and job.wire_name in request.batch_sizes:
                 self._held.calls.add(job)
@@ -408,9 +410,8 @@ class Driver:
             now=self._now,
         )
         if jobs and strict_rates:
-            self._permits.expect(
-                commands[0], strict_rates, lease_duration=self._config.lease_duration
-            )
+            execute = commands[0]
+            self._permits.expect(execute, strict_rates, lease_duration=self._config.lease_duration)
         return commands
 
     def _can_never_become_idle(self) -> bool:
@@ -425,6 +426,7 @@ class Driver:
 
     def _on_permits_wanted(self, lease_ids: tuple[UUID, ...]) -> None:
         self._permits.record_wanted(lease_ids, now=self._now)
+        # The wait for a permit does not count towards a job's timeout.
         for lease_id in lease_ids:
             self._slots.suspend_timeout(lease_id)
 
@@ -438,6 +440,7 @@ class Driver:
         return answers
 
     def _must_stop_waiting(self, lease_id: UUID) -> bool:
+        """Return whether an attempt should no longer wait for its permit."""
         attempt = self._held.running.get(lease_id)
         return attempt is None or bool(attempt.signalled or attempt.discarded) or self.draining
 
@@ -461,7 +464,8 @@ class Driver:
         if heartbeat.renews:
             self._contact.record_heartbeat_result(clock=result.clock, now=self._now)
             self._pacing.contention_backoff.peers = result.peers
-        # If the store has leases of this pump that it does not know of, it must release them.
+        # The store may have leases in this pump's name that the pump does not know of. A recovery
+        # releases them.
         self._contact.recover = self._contact.recover or bool(result.unlisted)
         commands: tuple[c.Command, ...] = ()
         for renewal in self._held.calls.merge_renewals(result.renewals):
@@ -524,7 +528,8 @@ class Driver:
         if self.draining:
             return ()
         self._drain_ends_at = self._now + self._config.shutdown_timeout
-        if not self._expects_no_jobs():  # The pump had not begun to stop.
+        # The wait for callbacks counts from this request, unless the pump was already stopping.
+        if not self._expects_no_jobs():
             self._held.callbacks.cancel_countdown()
         self._claiming.stop_claiming(when_idle=False)
         self._contact.record_shutdown()
@@ -544,8 +549,8 @@ class Driver:
             self._in_flight.pop_failed(command)
             if isinstance(command, c.Claim):
                 self._pacing.request_poll(now=self._now)
-            # If the failed command was the last release of a shutdown, it has to be sent again.
             elif isinstance(command, c.Report | c.Release):
+                # If this was the last release of a shutdown, it has to be sent again.
                 self._has_released = False
                 self._busy_retry.at = self._now if self._held.busy else None
             elif isinstance(command, c.MaintenanceCommand):
@@ -613,6 +618,7 @@ class Driver:
             callbacks.start_countdown(until=self._now + self._config.shutdown_timeout)
 
     def _expects_no_jobs(self) -> bool:
+        """Return whether the pump has stopped claiming, or stops when idle and has found no job."""
         return not self._claiming.open or self._claiming.is_out_of_work
 
     def _is_blocked_by_callbacks(self) -> bool:
@@ -621,7 +627,10 @@ class Driver:
         return is_full and bool(self._held.callbacks.committed)
 
     def _may_be_out_of_work(self) -> bool:
-        """Return whether callbacks keep a pump that stops when idle from finding out if it is."""
+        """Return whether a pump that stops when idle cannot tell if any job is left.
+
+        Only a claim could show that, but callbacks keep the pump from having a free slot.
+        """
         return (
             self._claiming.awaits_idleness
             and self._is_blocked_by_callbacks()
@@ -629,7 +638,10 @@ class Driver:
         )
 
     def _cut_drain_short_if_asked(self, ends_at: datetime) -> tuple[c.Command, ...]:
-        """After ``DrainCutShort``, ask the jobs to stop now, but let ``at_most_once`` ones end."""
+        """After ``DrainCutShort``, ask the jobs to stop now, but let ``at_most_once`` ones end.
+
+        Those could not run again, so the drain keeps its deadline until none of them is left.
+        """
         if not self._is_drain_cut_short:
             return ()
         jobs = [attempt.job for attempt in self._held.iter_active_attempts()]
@@ -703,6 +715,7 @@ class Driver:
         return (c.Exit(abandoned=abandoned, unrecorded=len(self.unrecorded_job_ids)),)
 
     def _iter_deadlines(self) -> Iterator[datetime]:
+        """Yield each time at which a step has something to do, even if no event comes."""
         if self._slots.next_check_at is not None:
             yield self._slots.next_check_at
         if self._slots.batching.until is not None:
@@ -716,6 +729,7 @@ class Driver:
             yield from self._iter_round_deadlines()
 
     def _iter_round_deadlines(self) -> Iterator[datetime]:
+        """Yield the times at which ``_issue_store_commands`` has a reason to begin a round."""
         if self._contact.retry_at is not None:
             yield self._contact.retry_at
             return
@@ -767,8 +781,10 @@ class Driver:
     # The next store commands
 
     def _count_free_slots(self, *, leaving: int = 0) -> int:
+        """Return the free slots, including those of ``leaving`` jobs whose report is being sent."""
         if self._held.callbacks.has_run_out(now=self._now) and self._may_be_out_of_work():
-            return 1 - self._in_flight.reserved  # See ``callbacks`` for this claim without a slot.
+            # Pretend to have one slot, so that a claim can show whether any job is left.
+            return 1 - self._in_flight.reserved
         return self._held.count_free_slots(leaving=leaving, reserved=self._in_flight.reserved)
 
     def _can_claim(self) -> bool:
@@ -790,6 +806,11 @@ class Driver:
         return self.finishing and not (has_work or self._maintenance.is_starting)
 
     def _issue_store_commands(self, event: e.Event) -> tuple[c.Command, ...]:
+        """Return the next round, or ``Exit`` if the pump has finished.
+
+        There are three kinds of round, in order of urgency: a heartbeat, without which leases would
+        expire, the recovery after a store error, and one for all other work.
+        """
         if self._has_stopped or not self._may_begin_round():
             return ()
         if self._is_finished():

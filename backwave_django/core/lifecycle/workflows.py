@@ -164,8 +164,9 @@ def select_jobs_to_retry(
     return tuple(job_id for job_id in ordered if job_id in retried)
 
 
-def _is_due_for_retry(member: StateAndCause, *, is_cancelled: bool) -> bool:
-    """Return whether a retry of either scope wants a job back, if its parents allow that."""
+def _is_retried_in_any_scope(member: StateAndCause, *, is_cancelled: bool) -> bool:
+    """Return whether a retry requeues a job regardless of its scope, if the parents allow that."""
+    # What the workflow's cancellation has ended comes back, unless a newer job has replaced it.
     if is_cancelled and member.state is JobState.CANCELLED and not member.ended_before_mark:
         return member.cause is not Cause.SUPERSEDED
     return is_retryable(member)
@@ -174,7 +175,7 @@ def _is_due_for_retry(member: StateAndCause, *, is_cancelled: bool) -> bool:
 def _should_retry_member(
     member: StateAndCause, *, has_retried_parent: bool, scope: RetryScope, is_cancelled: bool
 ) -> bool:
-    if _is_due_for_retry(member, is_cancelled=is_cancelled):
+    if _is_retried_in_any_scope(member, is_cancelled=is_cancelled):
         return True
     has_ended = member.state in TERMINAL_JOB_STATES and member.cause is not Cause.SUPERSEDED
     return has_ended and has_retried_parent and scope is RetryScope.FAILED_AND_BELOW
@@ -223,7 +224,10 @@ def failed_parents_message(parents: Mapping[UUID, JobState | None]) -> str:
 
 
 def has_step_cancelled_by_itself(members: Iterable[StateAndCause]) -> bool:
-    """Return whether a cancelled workflow has a step that only its own requeue brings back."""
+    """Return whether an operator had cancelled one of the jobs before the whole workflow.
+
+    A retry leaves such a job alone, so only its own requeue brings it back.
+    """
     return any(member.ended_before_mark and member.cause is Cause.OPERATOR for member in members)
 
 
@@ -231,7 +235,7 @@ def nothing_to_retry_message(
     members: Iterable[StateAndCause], *, is_cancelled: bool = False
 ) -> str:
     """Return why a retry has found no job to requeue."""
-    if any(_is_due_for_retry(member, is_cancelled=is_cancelled) for member in members):
+    if any(_is_retried_in_any_scope(member, is_cancelled=is_cancelled) for member in members):
         return "its remaining jobs need the success of a job that was cancelled, failed or deleted"
     return NOTHING_TO_RETRY
 

@@ -113,8 +113,9 @@ _scope_after_commit: Final[ContextVar[Scope | None]] = ContextVar(
 
 
 class _ThreadState(threading.local):
-    #: The scope of the synchronous job for which the thread is working. It also applies in the
-    #: context of another job, which an ``asyncio.Runner`` may have kept.
+    #: The scope of the synchronous job that this thread is running. An ``asyncio.Runner`` that is
+    #: reused runs code with the context variables of an earlier job, so ``owner_scope`` may be that
+    #: job's. This scope then takes its place.
     scope: Scope | None = None
 
 
@@ -122,6 +123,7 @@ this_thread: Final = _ThreadState()
 
 
 def _get_scope() -> Scope:
+    """Return the scope that applies to the caller, ignoring one that another job has left."""
     scope = owner_scope.get()
     own = this_thread.scope
     if own is not None and (scope is None or scope.attempt is not own.attempt):
@@ -209,7 +211,8 @@ def get_scope_of_block() -> Scope | None:
 def resume_block(block: Scope | None) -> AbstractContextManager[object]:
     """Return a context manager in which jobs inherit from a ``block`` that the caller has left.
 
-    It changes nothing if the caller has entered another block or job since, because that one wins.
+    A signature uses this to keep the owner of the block that created it. It changes nothing if the
+    caller has entered another block or job since, because that one wins.
     """
     if block is not None and _is_within(block.outer, _get_scope()):
         return owner_scope.set(block)

@@ -58,12 +58,14 @@ def load_http_message(stored: StoredObject) -> Any:
     if stored.path.endswith(":Request"):
         return httpx.Request(fields["method"], fields["url"])
     request = load_http_message(fields["request"]) if "request" in fields else None
-    # Without its content, the response raises an error when it is read, rather than seem empty.
+    # If no content was stored, pass an empty stream and close it. Reading the response then raises
+    # an error, so that it does not seem to be empty.
     response = httpx.Response(
         fields["status"], content=fields.get("content", iter(())), request=request
     )
     response.close()
-    # The constructor would decompress the content a second time.
+    # The stored content is already decompressed. Given the headers, the constructor would
+    # decompress it again.
     response.headers = httpx.Headers(fields["headers"])
     return response
 
@@ -71,7 +73,7 @@ def load_http_message(stored: StoredObject) -> Any:
 def dump_validation_error(error: Any, pack: Callable[[object], object]) -> StoredObject | None:
     """Return Pydantic's ``ValidationError`` for the codec, or ``None`` for any other exception.
 
-    ``pack`` serializes an input or a context, or raises ``ValueError``.
+    ``pack`` serializes an input or a context as ``[kind, content]``, or raises ``ValueError``.
     """
     if _get_public_path(error) != _VALIDATION_ERROR:
         return None
@@ -86,9 +88,12 @@ def dump_validation_error(error: Any, pack: Callable[[object], object]) -> Store
                 packed = pack(line[key])
                 chars_left -= len(repr(packed))  # Each missing field repeats the whole input.
             if packed is None or chars_left < 0:
+                # Store a short text in place of an input, and nothing in place of a context. The
+                # kind "plain" is unpacked as it is.
                 packed = ["plain", reprlib.repr(line[key]) if key == "input" else None]
                 lost.add(f"the {key} of some errors")
             line[key] = packed
+    # Only the exception's text reveals whether the model has ``hide_input_in_errors``.
     fields = {"title": error.title, "errors": lines, "hides_input": "input_value" not in str(error)}
     return StoredObject(_VALIDATION_ERROR, fields=fields | {"lost": sorted(lost)})
 

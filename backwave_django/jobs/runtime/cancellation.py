@@ -113,10 +113,10 @@ class AttemptSignals:
         return reason
 
     async def shield[T](self, call: Coroutine[Any, Any, T], *, is_ending: Callable[[], bool]) -> T:
-        """Await ``call``, which would be costly to repeat, and protect it from some cancellations.
+        """Await ``call``, a step that would be costly to repeat, and let it survive a shutdown.
 
-        If the caller is cancelled during a shutdown, or while ``is_ending()`` is true, ``call``
-        runs to its end first.
+        If the caller is cancelled during a shutdown, or because the attempt ``is_ending()`` anyway,
+        ``call`` runs to its end first. Any other cancellation is passed on to it.
         """
         task = asyncio.ensure_future(call)
         self._shielded_tasks = (

@@ -57,7 +57,11 @@ def _encode_with_special_values(value: object, *, where: str, limit: int) -> str
     simplified_types: set[str] = set()
 
     def write_special_value(special_value: Any) -> str | None:
-        """Return the JSON of a handle, an answer, a task's result or a safe string, or ``None``."""
+        """Return the JSON of a handle, an answer, a task's result or a safe string, or ``None``.
+
+        The codec calls this for each type that it does not know. After ``None``, it either stores
+        a simpler type, such as ``str`` for a subclass of that, or raises.
+        """
         if type(special_value) is JobHandle:
             return tags.wrap_in_tag_with_metadata(
                 "uuid", f'"{special_value.id}"', note={"created": special_value.created}
@@ -74,6 +78,7 @@ def _encode_with_special_values(value: object, *, where: str, limit: int) -> str
             return tags.wrap_in_tag_with_metadata(
                 "uuid", f'"{subject_id}"', note={"answer": to_builtins(special_value)}
             )
+        # The class may be Django's or the backport's. Only a ``READY`` result can be rebuilt.
         if (
             type(special_value).__name__ == "TaskResult"
             and special_value.status == "READY"
@@ -128,6 +133,7 @@ def _restore_saved_object(pairs: list[tuple[str, Any]]) -> object:
         # A tag that comes twice has its extra data first, and then its value.
         case [("$uuid", dict(note)), ("$uuid", str(subject_id))]:
             return _restore_from_id_and_metadata(subject_id, note)
+        # Durable loops attach a note to an integer in the same way, such as to a digest.
         case [("$int", dict(note)), ("$int", str(digits))]:
             return tags.IntWithMetadata(int(digits, 16), note)
         case _:

@@ -128,6 +128,7 @@ class Command(BaseCommand):
         kwargs.setdefault("epilog", EPILOG)
         kwargs.setdefault("formatter_class", argparse.RawDescriptionHelpFormatter)
         parser = super().create_parser(prog_name, subcommand, **kwargs)
+        # Replace the method on this one parser.
         vars(parser)["error"] = lambda text: CommandParser.error(
             parser, append_flag_suggestions(text)
         )
@@ -220,6 +221,7 @@ class Command(BaseCommand):
         return plan
 
     def _run_plan(self, plan: NodePlan, config: Config, options: dict[str, Any]) -> int:
+        """Check the plan and print it, run it until its runner stops, and return the exit code."""
         _log_to_stderr()
         plan = replace(plan, ends_process=self._is_run_from_command_line())
         if options["child_of"] is not None:
@@ -258,6 +260,7 @@ class Command(BaseCommand):
             code = runner.run()
             if plan.stop != PumpStopConditions() and not runner.is_draining:
                 log_planned_exit(plan, code=code, using=config.database)
+            # A short run, as from cron, may end before the periodic check for alerts.
             stops_by_itself = plan.stop != PumpStopConditions() or options["max_time"] is not None
             if stops_by_itself and get_alert_recipient() is not None:
                 check_alerts_before_exit()
@@ -316,9 +319,12 @@ class Command(BaseCommand):
         return ForkTemplate(run)
 
     def _run_as_child(self, plan: NodePlan, config: Config, options: dict[str, Any]) -> int:
+        """Run a ``Node`` that obeys and reports to a ``Supervisor``, or else to a ``Reloader``."""
         parent = ParentProcess(options["child_of"])
         main_thread = None
         if plan.prefork is not None:
+            # A prefork pool's child runs its jobs on the main thread, and exits after the pool's
+            # maximum number of jobs.
             plan = replace(plan, stop=PumpStopConditions(max_jobs=plan.prefork.max_jobs))
             main_thread = MainThread(exit_now=partial(self._exit_abandoning_job, parent))
         is_parent_supervisor = not options["reload"]
@@ -339,6 +345,7 @@ class Command(BaseCommand):
             # A pump that was restarted after a halt has a new ID.
             parent.report_pumps([pump.info.id for pump in node.pumps])
             parent.report_descendants(find_descendants())
+        # A child that is done gets no replacement, but a prefork pool always needs one.
         parent.announce_exit(code, is_done=node.is_done and plan.prefork is None)
         return code
 

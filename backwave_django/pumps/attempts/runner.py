@@ -2,7 +2,8 @@
 
 An attempt passes through these stages. An async job uses the async versions, such as ``arun``.
 
-1. ``run`` imports an unknown job type, and releases a job whose limit keys are out of date.
+1. ``run`` imports an unknown job type. ``prepare_limits`` gives the job its slot of a kept limit,
+   or releases it, for example if its limit keys are out of date.
 2. ``_reporting`` opens the error tracker's scope.
 3. ``_run_in_own_process`` hands the attempt to a process, if it needs one. That starts at stage 1.
 4. ``AttemptScopes.run`` gives it context variables, services and database connections.
@@ -155,13 +156,14 @@ class AttemptRunner:
 
     def run(self, assignment: Assignment) -> e.AttemptEnded:
         """Run the attempt, notify the observers, and return how it ended. Raises nothing."""
-        if assignment.has_unknown_type and (ended := self._load_job_type_or_end_event(assignment)):
+        if assignment.has_unknown_type and (ended := self._import_job_type(assignment)):
             return ended
         job = assignment.job
         if (job.limit_key or job.wire_name in registry.limited) and needs_preparing(job):
             release = self._scopes.run(lambda _services: prepare_limits(assignment, self._clock))
             if release:
                 return release
+        # Unless the project has imported the tracker's library, there is nobody to report to.
         if self._error_tracker.library not in sys.modules:
             return self._run_and_notify(assignment)
         with self._reporting(assignment):
@@ -188,7 +190,7 @@ class AttemptRunner:
         ) as assignment.reporter:
             yield
 
-    def _load_job_type_or_end_event(self, assignment: Assignment) -> e.AttemptEnded | None:
+    def _import_job_type(self, assignment: Assignment) -> e.AttemptEnded | None:
         """Import the job's type.
 
         Returns ``None`` to run the job, or an event that ends the attempt. The attempt fails if the
@@ -330,6 +332,7 @@ class AttemptRunner:
             event = context.run(self._own_process_runner, assignment)
             self._progress.forget(assignment.job.lease_id)
         if event is None:
+            # No process will report the job's start, so its timeout begins here.
             start_timeout(self._clock.now())
         return event
 
@@ -436,6 +439,7 @@ class AttemptRunner:
         )
         if not isinstance(execution, JobExecution):
             return execution
+        # The job's owner must also apply in an event loop that an earlier job has left behind.
         this_thread.scope = owner_scope.get()
         ended: e.AttemptEnded
         if assignment.permit is not None and has_one_writer():
@@ -508,6 +512,8 @@ class AttemptRunner:
         current_log.set(log)
         current_signals.set(assignment.signals)
         current_deferred_writes.set(self._deferred_writes)
+        # The scope must end with the attempt. The log stands for that, because it has
+        # ``has_ended``.
         if job.owner is None:
             owner_scope.set(Scope(attempt=log))
         else:

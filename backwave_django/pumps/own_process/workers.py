@@ -105,8 +105,8 @@ class ProcessWorker:
         gc.freeze()  # Otherwise, collections would scan the imported project again and again.
         self._announce_readiness()
         while not self._channel.closed:
-            # Whatever precedes a job was meant for the previous one.
             messages = _drop_until_job(self._channel.wait_for_messages(seconds=_IDLE_CHECK_SECONDS))
+            # The pump must know that the job has begun before any of its code runs.
             if messages and self._channel.send(began=True):
                 ProcessLog.exclude_running_threads()
                 copy_context().run(run_job, *messages)
@@ -162,7 +162,10 @@ class ProcessWorker:
         *later_messages: dict[str, Any],
         max_memory: int | None = None,
     ) -> None:
-        """Run the attempt that ``request`` describes, and tell the pump how it has ended."""
+        """Run the attempt that ``request`` describes, and tell the pump how it has ended.
+
+        ``later_messages`` have arrived together with the request, and may already cancel the job.
+        """
         # "mark" is when the pump read "now", by the monotonic clock that both processes share.
         self._clock.set_to_database_time(
             datetime.fromisoformat(request["now"]),
@@ -181,6 +184,7 @@ class ProcessWorker:
             signal.alarm(0)  # An alarm that the job has left would hit the next one.
             flush_output()
             ProcessLog.current = None
+            # The worker cannot see which modules the job has imported here, so send it their files.
             if self._imports and (files := self._imports.list_new_files()):
                 self._channel.send(imported=files)
             link.end(event, is_last=_has_outgrown(max_memory))
@@ -194,6 +198,7 @@ class _PooledAttemptLogger(AttemptLogger):
 
 
 def _drop_until_job(messages: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Return the messages from the first job on. Earlier ones were meant for the previous job."""
     return list(dropwhile(lambda message: "job" not in message, messages))
 
 

@@ -2,6 +2,10 @@
 
 A *pool* is Celery's prefork pool, and ``plan.prefork`` is set for one. A *slot* here is the place
 of one child process, not of a job.
+
+A child ``has_reported`` once it has loaded the project, and reports every second from then on. It
+``is_ready`` once its pumps have started. Before a deliberate exit, it *announces* its exit code, so
+a child without an ``announced_exit_code`` has died.
 """
 
 import math
@@ -118,20 +122,26 @@ class Supervisor:
         # After so long without a heartbeat, a child has lost all its leases anyway.
         lease_seconds = (group.lease_duration.total_seconds() for group in plan.groups)
         self._frozen_after_seconds = max(_MIN_SILENCE_BEFORE_KILL_SECONDS, *lease_seconds)
+        #: When the shutdown should be over. From then on, a short silence gets a child killed.
         self._kill_at = math.inf
         self._ends_when_idle = False
         self._killed_children: set[ChildProcess] = set()
         self._overdue_children: set[ChildProcess] = set()
         self._clock = clock
-        self._manager = SystemdNotifier()
+        self._systemd = SystemdNotifier()
         self._recover_jobs = recover
         self._renew_leases = renew
         self._record_shutdown = record_shutdown
         self._exited_children: list[ChildProcess] = []
         self._slots = [ProcessSlot(number) for number in range(1, processes + 1)]
+        #: Each event is a child that has exited, the number of a repeated stop signal, or ``None``,
+        #: which only wakes the loop.
         self._events: SimpleQueue[ChildProcess | int | None] = SimpleQueue()
         self.is_draining = False
-        self._is_drain_requested = self._is_stopping_now = False
+        #: Set by any thread. The loop then begins the shutdown, and sets ``is_draining``.
+        self._is_drain_requested = False
+        #: Whether a repeated signal has made the supervisor kill its children.
+        self._is_stopping_now = False
         self._exit_codes: list[int] = []
 
     def run(self) -> int:
@@ -164,7 +174,8 @@ class Supervisor:
                 event = self._wait_for_exit_or_signal()
                 if isinstance(event, ChildProcess):
                     self._on_child_ended(event)
-                # A Celery worker keeps waiting after a second SIGTERM, however late it comes.
+                # A repeated signal ends all children at once. But like a Celery worker, a pool
+                # keeps waiting after a second SIGTERM, however late it comes.
                 elif event is not None and (event == signal.SIGINT or not is_pool):
                     self._is_stopping_now = True
                     kill_children(self._running_children())
@@ -207,13 +218,13 @@ class Supervisor:
                 slot.failed_starts = 0
                 slot.was_ready = True
         if not self.is_draining and all(slot.was_ready for slot in self._slots):
-            self._manager.ready()
+            self._systemd.ready()
         started = (child for child in self._running_children() if child.has_reported)
         overdue = {child for child in started if child.silent_seconds >= _REPORT_OVERDUE_SECONDS}
         # Skip the ping only while a child that was overdue at the last ping is still overdue.
         self._overdue_children &= overdue
         if not self._overdue_children:
-            self._manager.report_alive()
+            self._systemd.report_alive()
             self._overdue_children = overdue
 
     def _kill_frozen_children(self) -> None:
@@ -297,7 +308,7 @@ class Supervisor:
             self._on_child_stopped(slot, child)
             return
         logger.error("process %d (pid %d) died with exit code %d", slot.number, child.pid, code)
-        if child.announced_exit_code == EXIT_HALTED:  # it has tried often enough
+        if child.announced_exit_code == EXIT_HALTED:  # It has given up on its pumps.
             self._exit_codes.append(EXIT_HALTED)
             if not self._plan.stop.when_idle:  # Under ``--drain``, the others end by themselves.
                 self._begin_graceful_shutdown()
@@ -345,7 +356,7 @@ class Supervisor:
         self._kill_at = (
             self._clock.monotonic() + max_shutdown_seconds(self._plan) + _EXIT_GRACE_SECONDS
         )
-        self._manager.stopping()
+        self._systemd.stopping()
         for slot in self._slots:
             slot.start_at = None
         for child in self._running_children():
@@ -358,6 +369,7 @@ class Supervisor:
         return tuple(child for child in children if child is not None)
 
     def _exit_code(self) -> int:
+        """Return the most serious of the codes with which the children have ended for good."""
         if EXIT_HALTED in self._exit_codes:
             return EXIT_HALTED
         if any(code not in _GRACEFUL_EXIT_CODES for code in self._exit_codes):

@@ -66,7 +66,10 @@ _SELECT_ENDED_HOLDERS_AMONG: Final = chunked_statement(
 
 
 def announce_freed_slots(session: Session, *, now: datetime) -> tuple[set[str], bool]:
-    """Announce the slots of ended holders; see ``ClaimTables.announce_freed_slots``."""
+    """Record a change for each kept limit in which a holder has ended, and clear those notes.
+
+    Return the slot keys of these limits, and whether more ended holders may be left.
+    """
     executor = session.executor
     ended = executor.fetch(SELECT_ENDED_HOLDERS, {"states": [*TERMINAL_STATES], "limit": MAX_BATCH})
     if not ended:
@@ -96,7 +99,10 @@ def free_slots_of_requeued_jobs(session: Session, job_ids: Sequence[UUID]) -> No
 def free_slots_of_deleted_jobs(
     session: Session, job_ids: Sequence[UUID], *, is_by_operator: bool
 ) -> None:
-    """Announce the slots of ended jobs that this transaction is about to delete."""
+    """Announce the slots of ended jobs that this transaction is about to delete.
+
+    An operator records the limit keys, so that its slow transaction locks no slot key's row.
+    """
     holders = session.executor.fetch(_SELECT_ENDED_HOLDERS_AMONG, {"jobs": list(job_ids)})
     keys = [job.kept_key for job in holders]
     record_limit_changes(session, keys if is_by_operator else map(slot_key, keys))

@@ -87,7 +87,10 @@ def read_next_queued_jobs(
 def read_last_due_jobs(
     session: Session, job: LeasedJob, *, limit: int, now: datetime
 ) -> list[NextQueuedJobRow]:
-    """Return the newest due jobs with the queue, priority and limit key of a claimed one."""
+    """Return the newest due jobs with the queue, priority and limit key of a claimed one.
+
+    They are a sample of the backlog's far end, to find out whether it holds up other job types.
+    """
     statement = SELECT_LAST_PLAIN_JOBS if job.limit_key is None else SELECT_LAST_KEYED_JOBS
     return session.executor.fetch(statement, _parameters(job, until=now, limit=limit))
 

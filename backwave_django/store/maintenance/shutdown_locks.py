@@ -47,11 +47,16 @@ class ShutdownLock:
 
     def __init__(self) -> None:
         self._connection: LockConnection | None = None
+        #: The pending result of the thread that is taking the lock.
         self._request: _LockRequest | None = None
+        #: Whether there is no connection for a lock, or taking it has failed. This is final.
         self.is_unavailable = False
 
     def verify(self, session: Session, pump_id: UUID) -> str | None:
-        """Return the name of the session's server if the lock is still held there."""
+        """Return the name of the session's server if this pump still holds its lock there.
+
+        A stopping pump's heartbeats call this, and then ``take`` if the result is ``None``.
+        """
         if self._connection is None:
             return None
         lock = read_shutdown_lock(session, pump_id)

@@ -125,6 +125,7 @@ class _InheritedEdgeRow(NamedTuple):
     parent_id: UUID
 
 
+# A job whose parent was dropped as a duplicate *inherits* the parents of that duplicate.
 _SELECT_INHERITED_EDGES: Final = Statement(
     "SELECT child_id, parent_id FROM {dependency} WHERE child_id {any:jobs} AND kind = 'inherited'",
     _InheritedEdgeRow,
@@ -248,6 +249,7 @@ class _WorkflowAction(Struct):
     workflow_id: UUID
     actor: Actor
     now: datetime
+    #: Whether a job runs again even if another job with its unique key has succeeded since.
     repeat_succeeded: bool = True
 
     def run(
@@ -329,6 +331,7 @@ def _state_counts_for_audit(members: Mapping[UUID, StateAndCause]) -> dict[str, 
 
 
 def _cancel_unfinished_jobs(action: _WorkflowAction) -> WorkflowAnswer:
+    """Cancel the waiting members, ask the running ones to stop, and mark the workflow."""
     session = action.session
     members = action.read_job_states()
     retryable = [job_id for job_id, member in members.items() if is_retryable(member)]
@@ -342,6 +345,7 @@ def _cancel_unfinished_jobs(action: _WorkflowAction) -> WorkflowAnswer:
     earlier = [job.terminal_at for job in locked if job.cause is Cause.OPERATOR and job.terminal_at]
     now = choose_time_of_mark(earlier, now=action.now)
     unfinished = [job_id for job_id, state in states.items() if state not in TERMINAL_JOB_STATES]
+    # ``before`` has the jobs as they were when locked, and ``requested`` those that are running.
     before, requested = cancel_and_settle(session, unfinished, now=now)
     cancelled = sorted(job.id for job in before.values() if job.state in CANCELLABLE_STATES)
     # A running job may have failed while we waited for its lock.
@@ -364,7 +368,7 @@ def _requeue_failed_jobs(
     member_ids = list(action.read_job_states())
     edges = read_parent_edges(session, member_ids)
     all_edges: list[Edge] = [edge for parent_edges in edges.values() for edge in parent_edges]
-    # Parents too: one that ends during this read would leave a job waiting forever.
+    # Lock the parents too. If one ended meanwhile, its requeued child would wait for it for ever.
     jobs = lock_jobs(session, {*member_ids, *(edge.parent for edge in all_edges)})
     members = action.read_job_states()
     mark = read_mark(session, action.workflow_id)
@@ -391,7 +395,8 @@ def _requeue_failed_jobs(
         action.raise_if_parts_are_unfinished(chosen)
     states = _reschedule_all(action, chosen, jobs, edges)
     lift_marks(session, [action.workflow_id])
-    # Only now that the jobs hold their keys can no other job succeed with one.
+    # Another job may have succeeded with one of the keys since the first check. That can no longer
+    # happen now that our jobs hold them, so check once more.
     action.raise_if_key_has_succeeded(
         [job_id for job_id in chosen if jobs[job_id].cause is not Cause.SUCCEEDED]
     )
@@ -414,9 +419,11 @@ def _reschedule_all(
     parents = {
         child: [edge.parent for edge in parent_edges] for child, parent_edges in edges.items()
     }
-    delayed = _find_jobs_keeping_due_time(action.session, [jobs[job_id] for job_id in chosen])
+    keeping_due_time = _find_jobs_keeping_due_time(
+        action.session, [jobs[job_id] for job_id in chosen]
+    )
     for job_id in sort_parents_first(sort_by_unique_key(chosen, jobs), parents=parents):
-        holder = requeuer.reschedule(jobs[job_id], keeps_due=job_id in delayed)
+        holder = requeuer.reschedule(jobs[job_id], keeps_due=job_id in keeping_due_time)
         if holder is not None:
             raise action.conflict_error(job_id, holder)
     requeuer.write()
@@ -424,10 +431,11 @@ def _reschedule_all(
 
 
 def _find_jobs_keeping_due_time(session: Session, retried: Iterable[LockedJob]) -> set[UUID]:
-    """Return the cancelled jobs, except those with saved steps.
+    """Return the retried jobs that keep their due time, instead of becoming due now.
 
-    The due time of such a job may be the timeout of a wait that has ended since. If the wait goes
-    on, the job returns to it by itself.
+    Those are the cancelled ones, except if they have saved steps. The due time of such a job may be
+    the timeout of a wait that has ended since. If the wait goes on, the job returns to it by
+    itself.
     """
     cancelled = [job.id for job in retried if job.state is JobState.CANCELLED]
     if not cancelled:
@@ -438,7 +446,7 @@ def _find_jobs_keeping_due_time(session: Session, retried: Iterable[LockedJob]) 
 
 def _restart_as_copy(action: _WorkflowAction, new_id: Callable[[], UUID]) -> WorkflowAnswer:
     session = action.session
-    # A retry that runs at the same time moves all members or none: the second action waits.
+    # Lock the members, so that a retry at the same time cannot requeue them, and read them again.
     locked = lock_jobs(session, action.read_job_states())
     members = action.read_job_states()
     ((_name, size, _steps),) = session.executor.fetch(_SELECT_WORKFLOW, {"id": action.workflow_id})
@@ -471,6 +479,7 @@ def _restart_as_copy(action: _WorkflowAction, new_id: Callable[[], UUID]) -> Wor
     for job_id, result in zip(ids, results, strict=True):
         if not result.created:
             raise action.conflict_error(job_id, result.id)
+    # A restart copies the whole workflow, so it is refused where a retry would skip a job.
     _repeats, detail = action.find_jobs_to_skip(to_copy)
     if detail:
         raise _WorkflowActionRefused(

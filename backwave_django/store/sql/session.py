@@ -84,9 +84,10 @@ class BackendOperations(Dialect, ABC):
         *,
         started: bool,  # noqa: ARG002 - MySQL needs it
     ) -> set[str]:
-        """On MySQL, lock unique keys or the jobs that hold them.
+        """Lock the job that holds each unique key, or else the key itself. Return the locked keys.
 
-        Return the locked keys.
+        A holder that has already run is locked only if ``started`` is true. Only MySQL needs this.
+        On the other databases, an enqueue rolls back and tries again if a holder changes.
         """
         return set()
 
@@ -107,7 +108,7 @@ class BackendOperations(Dialect, ABC):
         limit: int,
         now: datetime,
     ) -> Mapping[Subqueue, Sequence[LeasedJob]]:
-        """Lease the first jobs of subqueues; see ``ClaimTables.lease``."""
+        """Lease the first claimable jobs of each subqueue, up to its count and ``limit`` in all."""
 
     def lease_unlimited(
         self,
@@ -118,7 +119,10 @@ class BackendOperations(Dialect, ABC):
         limit: int,
         now: datetime,
     ) -> list[LeasedJob]:
-        """Lease up to ``limit`` jobs from plain subqueues whose queues have no limit, in order."""
+        """Lease up to ``limit`` jobs from plain subqueues whose queues have no limit, in order.
+
+        A claim calls this after its survey, for the jobs that need no lock on a limit key.
+        """
         leased = self.lease(session, request, dict.fromkeys(subqueues, limit), limit=limit, now=now)
         return [job for subqueue in subqueues for job in leased.get(subqueue, ())]
 
@@ -126,12 +130,15 @@ class BackendOperations(Dialect, ABC):
     def lease_followers(
         self, session: Session, request: ClaimRequest, calls: Sequence[OpenCall], *, now: datetime
     ) -> None:
-        """Lease more jobs for batches that still have room; see ``CallTables.lease_followers``."""
+        """Lease more jobs for the batch ``calls`` that still have room, and add them to those."""
 
     def claim_by_fast_path(
         self, session: Session, request: ClaimRequest, *, now: datetime
     ) -> list[LeasedJob] | None:
-        """Lease plain jobs without a survey, or return ``None`` if a survey is needed."""
+        """Lease plain jobs from the queues and priorities that had some a moment ago.
+
+        A claim tries this first, to save the survey. Return ``None`` if a survey is needed.
+        """
 
     @abstractmethod
     def apply_outcomes(
@@ -174,10 +181,13 @@ class BackendOperations(Dialect, ABC):
         new: RateBucket,
         until: datetime | None,
     ) -> datetime | None:
-        """Lock a key and replace its bucket in one statement, if that is possible.
+        """Lock a key and replace its bucket in one statement, as a shortcut for a transaction.
 
-        Return the database's time. Return ``None`` and change nothing if the key is busy, if its
-        bucket is no longer ``old``, or if a time ``until`` is given and has passed.
+        ``old`` is the bucket from which the caller has computed ``new``, or ``None`` if there was
+        none. If ``new`` counts permits, ``until`` is the time by which they must reach their jobs.
+
+        Return the database's time. Return ``None`` and change nothing if the database lacks this
+        shortcut, the key is locked, its bucket is no longer ``old``, or ``until`` has passed.
         """
 
 

@@ -28,6 +28,7 @@ from backwave_django.jobs.payload.typed.layouts import is_pydantic_class
 from backwave_django.jobs.payload.typed.type_forms import describe, iter_constraints
 
 _MAX_CACHED_VALIDATORS: Final = 1024
+#: An empty Pydantic config. It is one object, because validators are cached by its ``id()``.
 _NO_CONFIG: Final[dict[str, Any]] = {}
 #: Pydantic's validators, by the ``id()`` of an annotation and a config. Equality would not do,
 #: because ``A | B`` equals ``B | A``, although the order can decide which class a value gets. Each
@@ -83,7 +84,10 @@ def convert_with_pydantic(value: Any, annotation: Any, *, config: Any = None) ->
 
 
 def add_field_validators(annotation: Any, *, owner: Any, name: str) -> Any:
-    """Return a field's annotation with each ``@field_validator`` that gets the field's input."""
+    """Return a field's annotation with each ``@field_validator`` that gets the field's input.
+
+    The field can then be converted alone, without building the model that is its ``owner``.
+    """
     classes = {"before": BeforeValidator, "plain": PlainValidator, "wrap": WrapValidator}
     declared = owner.__pydantic_decorators__
     validators = [
@@ -155,7 +159,10 @@ def check_constraints(value: Any, metadata: Sequence[Any], *, pydantic_config: A
 
 
 def check_all_constraints(value: Any, metadata: Sequence[Any]) -> None:
-    """Check the constraints of msgspec, and those of Pydantic if it is installed."""
+    """Check input that a person has typed against the constraints of both libraries.
+
+    Pydantic's are checked only if it is installed.
+    """
     check_constraints(value, metadata, pydantic_config=None)
     if any(iter_constraints(metadata)) and find_spec("pydantic"):
         check_constraints(value, metadata, pydantic_config=_NO_CONFIG)

@@ -43,6 +43,8 @@ class FieldDigests:
     def add(self, row: object) -> None:
         """Add the next row of the loop to the digests."""
         fields = _row_to_field_strings(row)
+        # Each field's CRC continues from its previous value. Rows may differ in length, and a
+        # missing field counts as empty.
         self.values = [
             crc32(f"{field or ''}\0".encode(errors="replace"), digest or 0)
             for field, digest in zip_longest(fields, self.values)
@@ -72,6 +74,8 @@ class RowDigests:
     def add(self, row: object) -> None:
         """Add the next row of the loop to the digests."""
         self._fields.add(row)
+        # To ``_fields``, an XML element is a value without a stable text. So only if there is such
+        # a value can a row have XML content.
         if not self._fields.has_unstable_values:
             return
         if content := list(_iter_xml_content(row, self._xml_rows)):
@@ -118,6 +122,7 @@ class AddedKeyCheck:
         if not self._rows.differ_from(saved):
             return True
         unchanged = {*saved["fields"], *saved.get("xml", ())}
+        # Each part has two candidate digests: as a plain value, and as the key of an instance.
         parts = zip_longest(self._key_parts.values, self._instances.values)
         return all(field in unchanged or instance in unchanged for field, instance in parts)
 
@@ -191,7 +196,9 @@ def _get_member_values(value: Any) -> Sequence[Any] | None:
     if isinstance(value, list | tuple):
         return value
     if isinstance(value, Model):
-        # A default that is computed, such as a UUID, differs in each attempt.
+        # A saved instance is a scalar, which its primary key identifies. An unsaved one is read by
+        # its fields, except those whose default is computed, such as a UUID, and so differs in each
+        # attempt.
         concrete_fields = value._meta.concrete_fields  # noqa: SLF001 - Django's API
         fields = [
             field
@@ -211,13 +218,16 @@ def _get_member_values(value: Any) -> Sequence[Any] | None:
 
 
 def _to_stable_string(value: Any, depth: int = 0) -> str:
+    """Return a text for a value that is the same in every process, or else the placeholder."""
     if isinstance(value, str | int | float | None):
         return str(value)
     if depth > _MAX_NESTING_DEPTH:
         return _UNSTABLE_VALUE_PLACEHOLDER
     if isinstance(value, Set):
         return str(sorted(_to_stable_string(member, depth + 1) for member in value))
-    if (members := _get_member_values(value)) is not None and (members or isinstance(value, Sized)):
+    members = _get_member_values(value)
+    # An empty container has a text, but an object without attributes may hide any state.
+    if members is not None and (members or isinstance(value, Sized)):
         return f"({' '.join(_to_stable_string(member, depth + 1) for member in members)})"
     if isinstance(value, Model):
         return _name_instance(value.pk)
