@@ -31,6 +31,7 @@ __all__ = ["current_schema", "in_schema"]
 
 #: The tag with the tenant's primary key. A new tenant may get the schema name of a deleted one.
 TENANT_ID_TAG: Final = "backwave.tenant_id"
+#: The schema name and primary key of the fake tenant that ``in_any_tenant`` makes.
 _STAND_IN: Final = "backwave_stand_in"
 #: The locks of this session show whether its own transaction is dropping a schema, or has written
 #: to the table of tenants.
@@ -111,9 +112,12 @@ def in_commit_callback_tenant() -> AbstractContextManager[object]:
     It changes nothing outside such a callback, or if the callback has entered a tenant itself.
     """
     callback_tenants = _commit_callback_tenants.get()
-    if callback_tenants is None or callback_tenants[0] is not _get_tenant_connection().tenant:
+    if callback_tenants is None:
         return nullcontext()
-    manager: AbstractContextManager[object] = utils.tenant_context(callback_tenants[1])
+    tenant_at_start, registering_tenant = callback_tenants
+    if tenant_at_start is not _get_tenant_connection().tenant:
+        return nullcontext()
+    manager: AbstractContextManager[object] = utils.tenant_context(registering_tenant)
     return manager
 
 
@@ -136,6 +140,8 @@ def patch_on_commit_to_track_tenant() -> None:
     def on_commit(self: Any, *args: Any, **kwargs: Any) -> None:
         original_on_commit(self, *args, **kwargs)
         if self.in_atomic_block:
+            # Django has just appended a tuple of savepoints, callback and options. The tenant is
+            # attached to its first item, so that the tuple keeps its shape and its callback.
             savepoints, *rest = self.run_on_commit[-1]
             tagged_savepoints = _SavepointsWithTenant(savepoints)
             tagged_savepoints.tenant = _get_tenant_connection().tenant
@@ -159,6 +165,10 @@ def patch_on_commit_to_track_tenant() -> None:
 
 
 def _wrap_callback_with_tenant(call: Callable[[], object], tenant: Any) -> Callable[[], object]:
+    """Return a callback during which ``in_commit_callback_tenant`` enters ``tenant``.
+
+    The callback itself still runs in whichever tenant is active at the commit.
+    """
     connection = _get_tenant_connection()
     if tenant is None or tenant.schema_name == connection.schema_name:
         return call
@@ -188,6 +198,8 @@ def in_public_schema() -> AbstractContextManager[object]:
 @contextmanager
 def in_any_tenant() -> Iterator[str]:
     """Run a block in the current tenant, or else with a stand-in for one. Yields its schema name.
+
+    This serves to find the ``CARRY`` entries whose values depend on the tenant.
 
     Only the connection's attributes show the stand-in. A real switch would pass it to the project's
     ``EXTRA_SET_TENANT_METHOD_PATH``, although it has no schema.
@@ -234,8 +246,8 @@ def verify_job_tenant(tags: Mapping[str, object]) -> None:
 def make_tenant_deletion_check() -> Callable[[], None] | None:
     """Return a function that raises ``GiveUp`` once the current tenant has been deleted.
 
-    A transaction that deletes the tenant itself may still commit. In the public schema, there is
-    nothing to watch, and the result is ``None``.
+    The function does not raise if the job's own open transaction is deleting the tenant, so that
+    such a job can commit. The result is ``None`` in the public schema, which needs no check.
     """
     schema = current_non_public_schema()
     if schema is None:
@@ -333,7 +345,8 @@ def _get_tenant_pk(schema: str) -> str | None:
         return str(tenant.pk)
     # ``schema_context`` sets a fake tenant without a primary key, so query for the key. That is
     # not allowed on an event loop, so remember the last result on the fake tenant, as a fallback.
-    with suppress(SynchronousOnlyOperation) if hasattr(tenant, "backwave_pk") else nullcontext():
+    has_fallback = hasattr(tenant, "backwave_pk")
+    with suppress(SynchronousOnlyOperation) if has_fallback else nullcontext():
         row = find_tenant_row(schema)
         tenant.backwave_pk = None if row is None else str(row.pk)
     tenant_pk: str | None = tenant.backwave_pk

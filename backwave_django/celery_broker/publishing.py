@@ -47,7 +47,11 @@ from backwave_django.logs import warn_in_job, warn_once
 
 
 class _PreEncodedJobType:
-    """A proxy for a job type, which makes ``new_job`` store a message that is already encoded."""
+    """A proxy for a job type, which makes ``new_job`` store a message that is already encoded.
+
+    ``new_job`` works out the job's options, limit keys and owner. It would also encode the
+    arguments, but Celery has already serialized those.
+    """
 
     def __init__(self, job_type: JobType[..., Any], payload: str) -> None:
         self._job_type = job_type
@@ -105,6 +109,7 @@ def publish(message: Message, queue: str, options: BrokerOptions) -> None:
 
 
 def _reinsert_if_rolled_back(job: NewJob) -> None:
+    """Insert a job again if the hook's transaction that inserted it was rolled back."""
     if not job_exists(job.id):
         _insert_with_reconnect(job)
 
@@ -120,7 +125,9 @@ def _insert_with_reconnect(job: NewJob) -> None:
         insert_jobs([job])
     except StoreUnavailable:
         # Outside a job, the store has already closed a connection that is lost.
-        is_lost = was_open if connection.connection is None else not connection.is_usable()
+        is_closed = connection.connection is None
+        is_lost = was_open if is_closed else not connection.is_usable()
+        # Without autocommit, the caller's transaction was lost too, so the caller must know.
         if not (is_lost and connection.autocommit):
             raise
         connection.close()
@@ -148,6 +155,7 @@ def _placeholder_function(*_args: object, **_kwargs: object) -> None:
 def _build_job_from_message(
     job_type: JobType[..., Any], message: Message, queue: str, app: Any, options: BrokerOptions
 ) -> NewJob:
+    """Return the job for a message, with Celery's options translated into Backwave's."""
     # Options that only repeat the task's own are not set, so that JOB_OPTIONS can override them.
     limit = message.hard_time_limit
     own_limit = job_type.task.time_limit if isinstance(job_type, CeleryTaskJobType) else None
@@ -166,6 +174,7 @@ def _build_job_from_message(
         args, kwargs, _embed = message.to_kombu_message([str(message.content_type)]).payload
     job = bound.new_job(args, kwargs)
     ctx = current()
+    # A job that runs an entry of Celery's beat only sends the task, which inherits its schedule.
     if ctx is not None and ctx.leased.wire_name == CELERY_BEAT_JOB_TYPE:
         job = replace(job, schedule=ctx.leased.schedule)
     due_at, deadline = (
@@ -185,6 +194,11 @@ def _shift_to_virtual_clock(real_time: datetime | None) -> datetime | None:
 
 
 def _convert_priority(message: Message, app: Any, options: BrokerOptions) -> int | None:
+    """Return the job's priority, or ``None`` if the message has none or 0.
+
+    In Backwave, a higher number starts first. In Celery that depends on the broker, so the number
+    is negated for a project that expects low numbers first.
+    """
     number = min(max(int(message.properties.get("priority") or 0), 0), MAX_PRIORITY)
     if not number:
         return None

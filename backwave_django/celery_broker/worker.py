@@ -1,4 +1,10 @@
-"""Sends the signals that a Celery worker sends when its processes start and end."""
+"""Sends the signals that a Celery worker sends when its processes start and end.
+
+It also sets up logging as that worker would, and reads the settings of its prefork pool.
+
+Two flags give the role of a process. The supervisor of a prefork pool ``is_main``, and a process of
+a pool or of a single job ``runs_tasks``. A worker without a prefork pool has both roles.
+"""
 
 import faulthandler
 import logging
@@ -79,6 +85,10 @@ def run_worker_init(app: Any) -> FakeWorker:
 
 
 def _should_set_up_logging(app: Any) -> bool:
+    """Return whether the app has a prefork pool, and leaves the setup of logging to its worker.
+
+    As in Celery, a project takes that setup over by connecting to ``setup_logging``.
+    """
     return get_prefork_settings(app) is not None and not signals.setup_logging.receivers
 
 
@@ -92,6 +102,8 @@ def _set_up_logging(app: Any) -> None:
     conf = app.conf
     log_format = conf.worker_log_format
     task_format = conf.worker_task_log_format
+    # Each ``after_setup_*`` receiver needs a handler on its logger. Celery's lines need one too,
+    # either on the root logger or on their own.
     if signals.after_setup_logger.receivers and not has_handler(root):
         _add_handler(root, log_format)
         # Our lines now reach the root logger's handler, so our fallback would print them twice.
@@ -207,10 +219,14 @@ def _emulate_celery_worker(app: Any, *, is_main: bool, runs_tasks: bool) -> Iter
 
 @contextmanager
 def worker_lifecycle(app: Any, *, is_main: bool, runs_tasks: bool) -> Iterator[ShutdownNotifier]:
-    """Send Celery's start and end signals around the block, for a main or a pool process."""
+    """Send Celery's start and end signals around the block, for a main or a pool process.
+
+    The block gets a function to call as soon as a shutdown begins. If it does not call that,
+    ``worker_shutting_down`` is sent when the block ends.
+    """
     worker = run_worker_init(app)
 
-    @cache
+    @cache  # Only the first call has an effect.
     def announce_shutdown() -> None:
         if is_main:
             signals.worker_shutting_down.send(

@@ -78,6 +78,8 @@ class _SyncThreadContextSnapshot:
         return [replace(job, tags=self._merge_tags(json.loads(job.tags))) for job in jobs]
 
     def _merge_tags(self, job_tags: dict[str, TagValue]) -> str:
+        # A job has got its carried values from the event loop. Where one is still what the loop saw
+        # at the start, the block has not set it, so the thread's value replaces it.
         names = {**self.loop_values, **self._values}
         unchanged = {name for name in names if job_tags.get(name) == self.loop_values.get(name)}
         own_tags = {name: value for name, value in job_tags.items() if name not in unchanged}
@@ -217,6 +219,7 @@ class Workflow:
             self._check_and_count_name(name)
         parents = tuple((parent, mode) for parent in parse_parent_job_ids(after))
         job = call.new_step()
+        # A job stores only its due time, but a restart of the workflow needs the delay again.
         if delay := call.caller._get_delay():  # noqa: SLF001 - not for users
             tags = json.loads(job.tags) | {STEP_DELAY_TAG: delay.total_seconds()}
             job = replace(job, tags=encode_tags(tags))
@@ -314,6 +317,7 @@ class Graph:
         # hundred. Instead, ``walkers`` is a stack with one generator for each graph that is being
         # placed.
         walkers = [self._walk_parts_with_parents(after)]
+        # The last jobs of the part that was just placed, or ``None`` to start a new generator.
         last_jobs = None
         while walkers:
             try:
@@ -344,6 +348,7 @@ class Graph:
         last_jobs: list[JobHandle] = []
         for part in self._parts:
             last_jobs.extend((yield part, after))
+        # After an empty group, the next step waits for whatever came before the group.
         return tuple(dict.fromkeys(last_jobs)) or after
 
     def enqueue(self, *, name: str | None = None) -> WorkflowHandle:

@@ -37,6 +37,7 @@ def read_usual_call_size(job_type: AnyJobType) -> int | None:
     successes = Outcome.objects.filter(job_id=OuterRef("pk"), kind=OutcomeKind.SUCCEEDED.value)
     jobs = _select_newest(job_type).annotate(leader=Subquery(successes.values("leader")[:1]))
     rows = jobs.values_list("pk", "state", "leader")[:_JOBS_FOR_SIZE]
+    # A job without a leader has had a call to itself.
     calls = Counter(leader or pk for pk, state, leader in rows if state == JobState.SUCCEEDED)
     return round(calls.total() / len(calls)) if calls else None
 
@@ -48,13 +49,19 @@ def describe_call_size(size: int) -> str:
 
 
 def explain_small_calls(job_type: AnyJobType, size: int) -> Iterator[str]:
-    """Yield what keeps a type's jobs apart, if its calls are much smaller than they could be."""
+    """Yield what keeps a type's jobs apart, if its calls are much smaller than they could be.
+
+    ``size`` is the usual number of jobs per call, while ``batch.size`` limits the items per call.
+    """
     jobs = list(_select_newest(job_type).defer("output")[:_JOBS_FOR_COMPARISON])
     if job_type.batch is None or len(jobs) == 1:
         return
     items_per_call = size * max(job.batch_items or 1 for job in jobs)
-    if size > 1 and items_per_call * _SMALL_CALL_FACTOR > job_type.batch.size:
+    is_small = size <= 1 or items_per_call * _SMALL_CALL_FACTOR <= job_type.batch.size
+    if not is_small:
         return
+    # A longer wait is no remedy for jobs that are so large that two may not fit into one call.
+    has_room_for_more = items_per_call * 2 <= job_type.batch.size
     merge_keys = [_read_merge_key(job, job_type) for job in jobs]
     names = dict.fromkeys(name for key in merge_keys for name in key)
     if differing := [name for name in names if len({key.get(name) for key in merge_keys}) > 1]:
@@ -63,7 +70,7 @@ def explain_small_calls(job_type: AnyJobType, size: int) -> Iterator[str]:
             "latest ones differ in: %(names)s."
         )
         yield text % {"names": ", ".join(differing)}
-    elif items_per_call * 2 <= job_type.batch.size:
+    elif has_room_for_more:
         text = _(
             "The calls are small, because few jobs are waiting when one starts. For larger calls, "
             "raise the batch's wait, which is %(wait)s."

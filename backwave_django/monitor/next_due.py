@@ -96,6 +96,7 @@ def find_next_due_time(
 def _iter_unblock_times(
     due_jobs: list[_JobKindRow], *, after: datetime
 ) -> Iterator[datetime | None]:
+    """Yield the end of each blocker of these due jobs, or ``None`` if it has no known end."""
     kinds = [
         (wire_name, queue, queue_and_limit_keys(queue, limit_key))
         for wire_name, queue, limit_key in due_jobs
@@ -112,23 +113,25 @@ def _iter_unblock_times(
 
 
 def find_queues_to_serve(*, using: str) -> tuple[str, ...]:
-    """Return every queue that a group serves, a job type names, or a waiting job is in."""
+    """Return every queue that a group serves, or that a job type, job or schedule names."""
     config = get_config()
     served = [queue for group in config.groups.values() for queue in group.queues]
     job_type_queues = sorted(registry.queues())
     executor = DjangoExecutor(using)
     in_use = executor.fetch(_SELECT_QUEUES_IN_USE, {})
     job_queues = sorted(row.queue for row in in_use if not row.is_of_schedule)
-    unsaved = [row.queue for row in in_use if row.is_of_schedule]
-    saved = [row.queue for row in list_schedule_shapes(using=using)]
-    schedule_queues = sorted(unsaved + saved)
+    # The statement skips the schedules from ``save_schedule``, so those are read separately.
+    schedule_queues = sorted(
+        [row.queue for row in in_use if row.is_of_schedule]
+        + [row.queue for row in list_schedule_shapes(using=using)]
+    )
     return tuple(
         dict.fromkeys(filter(None, [*served, *job_type_queues, *job_queues, *schedule_queues]))
     )
 
 
 def list_waiting_jobs(wire_name: str | None, *, using: str) -> list[JobRecord]:
-    """Return the scheduled and awaiting jobs in claim order.
+    """Return the scheduled and awaiting jobs, by due time and then by priority.
 
     If ``wire_name`` is given, only jobs of that type are returned.
     """

@@ -61,6 +61,7 @@ def find_current_parts(job_ids: Sequence[UUID]) -> list[Part]:
 def _select_current_parts(parts: Sequence[Part]) -> list[Part]:
     """Leave out the parts of discarded gathers, and those of parts that have succeeded."""
     current = monitor.read_current_part_ids({part.gatherer for part in parts})
+    # The jobs whose parts still matter: the roots, and each part that has been selected.
     gatherers = {part.root for part in parts}
     selected = []
     for part in parts:  # Each part comes after its gatherer.
@@ -101,7 +102,8 @@ class ActionWithParts(Struct):
     apply_action: BatchAction
     act_on_parts: Callable[[str, Sequence[UUID]], Iterable[ActionAnswer]]
     with_parts: bool
-    #: The results for the jobs that were changed as parts, because they may be selected too.
+    #: The results for the jobs that were changed as parts. The operator may have selected such a
+    #: job too. It then gets this result, and is not acted on a second time.
     changed: dict[UUID, ActionAnswer]
 
     def __call__(self, batch: Sequence[UUID], **options: Any) -> tuple[ActionAnswer, ...]:
@@ -118,6 +120,7 @@ class ActionWithParts(Struct):
         )
 
     def _change(self, batch: Sequence[UUID], **options: Any) -> list[ActionAnswer]:
+        """Act on the jobs, and then on their parts, or else list those in ``parts_left``."""
         answers = self.apply_action(batch, **options)
         # Include the parts even of a job that this action has not changed, so that an operator can
         # repeat it with ``with_parts``. But do not requeue the parts of a job that stays ended.
@@ -138,6 +141,7 @@ class ActionWithParts(Struct):
         ]
 
     def _delete(self, batch: Sequence[UUID], **options: Any) -> list[ActionAnswer]:
+        """Delete the jobs with their parts, or else list those in ``parts_left``."""
         # Find the parts first, because deleting a job also deletes its links to them.
         grouped = group_parts("delete", batch)
         if not self.with_parts:
@@ -145,6 +149,8 @@ class ActionWithParts(Struct):
             deleted = {answer.job_id for answer in answers if answer.result.changed}
             left = _to_ids({job: grouped[job] for job in deleted & grouped.keys()}, besides=deleted)
             return [replace(answer, parts_left=left.get(answer.job_id, ())) for answer in answers]
+        # Each ended job that has parts is deleted in a transaction of its own. For all other jobs,
+        # the plain action is enough.
         ended = (
             Job.objects.using(get_config().database)
             .filter(pk__in=grouped)
@@ -189,6 +195,7 @@ class ActionWithParts(Struct):
 
 
 def _are_all_gone(results: Iterable[ActionAnswer]) -> bool:
+    """Return whether none of the jobs exists any longer, and so none has a state."""
     return all(result.state is None for result in results)
 
 
@@ -208,6 +215,7 @@ def _refuse_superseded_parts(job_ids: Sequence[UUID]) -> dict[UUID, ActionAnswer
 def _to_ids(
     grouped: dict[UUID, list[Part]], *, besides: Collection[UUID]
 ) -> dict[UUID, tuple[UUID, ...]]:
+    """Return the IDs of each job's parts, without those in ``besides``."""
     return {
         job_id: tuple(part.id for part in parts if part.id not in besides)
         for job_id, parts in grouped.items()
@@ -218,6 +226,8 @@ class GatherersSummary(Struct):
     """What a requeue of many parts has done to the gatherers that had failed because of them."""
 
     requeued: set[UUID] = field(default_factory=set)
+    # One result may leave a gatherer behind that another result changes. So ``left`` subtracts
+    # those that were requeued, or were selected and changed themselves.
     _left: set[UUID] = field(default_factory=set)
     _selected: set[UUID] = field(default_factory=set)
 

@@ -102,6 +102,8 @@ def adapt_plan_to_prefork(
 ) -> NodePlan:
     """Return ``plan`` for a process of Celery's pool: one job at a time, and a long shutdown.
 
+    ``has_max_time`` says whether ``--max-time`` was passed.
+
     Raises ``ConfigurationError`` for several groups, because each would run a job, and for a group
     that has a pool of processes itself.
     """
@@ -118,6 +120,8 @@ def adapt_plan_to_prefork(
     group = replace(plan.groups[0], pumps=1, pool_size=1)
     has_default_timeout = "SHUTDOWN_TIMEOUT" not in group.formatted_values(changed=True)
     if has_default_timeout:
+        # A project that passes ``--max-time``, or spells out the default timeout, expects the
+        # worker to end in time. So warn it that the pool will wait longer.
         if has_max_time or _is_shutdown_timeout_stated(group):
             logger.warning(
                 "Celery's prefork pool waits for all running tasks when it shuts down: to limit "
@@ -128,6 +132,7 @@ def adapt_plan_to_prefork(
 
 
 def _is_shutdown_timeout_stated(group: GroupSettings) -> bool:
+    """Return whether the group's settings name ``SHUTDOWN_TIMEOUT``, even with its default."""
     stated = getattr(settings, "BACKWAVE", {}).get("GROUPS", {}).get(group.name)
     return isinstance(stated, Mapping) and "SHUTDOWN_TIMEOUT" in stated
 
@@ -173,7 +178,7 @@ def pump_info(group: GroupSettings, identity: ProcessIdentity, *, now: datetime)
 
 
 def import_job_type_and_update_config(wire_name: str, config: DriverConfig) -> DriverConfig | None:
-    """Import a job type. Return ``config`` with its options, or ``None`` if claims need none.
+    """Import a job type, and return a new ``config`` if the driver must know of its options.
 
     A pump imports one of Django's tasks only when it claims its first job. This raises whatever
     that import raises.
@@ -188,14 +193,18 @@ def import_job_type_and_update_config(wire_name: str, config: DriverConfig) -> D
     )
     if not must_be_in_config:
         return None  # The worker applies all other options itself.
+    # The config has only registered names, but the job may be stored under a dotted path.
     registry.add_alias(wire_name, job_type)
     return replace(config, **_job_type_config_fields(config))
 
 
 def _job_type_config_fields(group: GroupSettings) -> dict[str, Any]:
+    """Return the fields of a ``DriverConfig`` that come from the registered job types."""
     # The names are read first, because other threads may declare types meanwhile, and the entries
     # below must cover each of these names.
     job_versions = dict(registry.payload_versions())
+    # These types need a process only so that a timeout can kill them. If the group has a pool,
+    # they run there, rather than in a new process or on the event loop.
     pooled = registry.names_needing_any_process() if group.uses_processes else frozenset()
     return {
         "job_versions": job_versions,

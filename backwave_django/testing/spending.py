@@ -51,10 +51,14 @@ class DeferredSpender(TokenSpender):
         self._start_window: CallWindow | None = None
 
     def count_start(self, job: LeasedJob, pass_time: Callable[[timedelta], None]) -> None:
-        """Count the start of an attempt, once the calls of earlier jobs have left room for it."""
+        """Count the start of an attempt, once the calls of earlier jobs have left room for it.
+
+        ``pass_time`` advances the virtual clock while the job waits for that room.
+        """
         keys = job_limit_keys(job.limit_key)
         for key in sorted(self._throttled_keys.intersection(keys)):
             request = CallRequest(lease_id=job.lease_id, key=key, declared=declared_limits().limits)
+            # An answer that has not counted the start says when to ask again.
             is_counted = False
             while not is_counted:
                 clearance = self._answer(request, now=self._clock.now())
@@ -63,6 +67,7 @@ class DeferredSpender(TokenSpender):
                 is_counted = clearance.is_counted
         now = self._clock.now()
         self._start_window = CallWindow(now, now)
+        # Under the other keys, only note the start, and forget those too old for any throttle.
         for key in set(keys) - self._throttled_keys:
             starts = self._starts[key]
             starts.append(now)
@@ -75,6 +80,7 @@ class DeferredSpender(TokenSpender):
 
     def commit(self, request: RateRequest, _signals: AttemptSignals, /) -> Clearance | None:
         """Answer a request as the store would."""
+        # The first throttle under a strict rate's key must count the starts that were only noted.
         if isinstance(request, CallRequest) and request.key not in self._throttled_keys:
             self._throttled_keys.add(request.key)
             start = CallRequest(
@@ -85,6 +91,7 @@ class DeferredSpender(TokenSpender):
         return self._answer(request, now=self._clock.now())
 
     def _answer(self, request: RateRequest, *, now: datetime) -> Clearance | None:
+        """Answer a request from the stored buckets and the unsaved ones, and keep the changes."""
         stored = read_rates(default_store(), [request])
         answers, changed = answer_requests(
             [request],

@@ -137,6 +137,7 @@ class JobPageBuilder:
         detail = self._detail
         job = self._detail.job
         waiting = monitor.read_wait_labels([job], clock=clock)
+        # The page shows this reason in a paragraph of its own, with a link to that job.
         line_reason = next(
             (each.text for each in detail.reasons if each.code == "first_in_line"), ""
         )
@@ -164,6 +165,7 @@ class JobPageBuilder:
                 item.text
                 for item in detail.reasons
                 if item.text not in {detail.main_state_reason, line_reason}
+                # This reason names an operator, which is information from the audit log.
                 if item.code != "closed_by" or has_perm(self._request, "view_operatoraction")
             ],
             "first_in_line_reason": line_reason,
@@ -196,6 +198,7 @@ class JobPageBuilder:
         }
 
     def _live_context(self, clock: datetime) -> dict[str, Any]:
+        """Return the latest log lines and stack sample of the running attempt, if there is one."""
         if (lease := self._detail.lease) is None or not self._may_see_sensitive:
             return {}
         return {
@@ -205,6 +208,7 @@ class JobPageBuilder:
         }
 
     def _build_relations(self) -> list[tuple[str, list[DependencyRow]]]:
+        """Return the job's parents and children, grouped under the headings of the page."""
         children = self._detail.children
         groups = (
             (_("Waits for"), self._detail.parents),
@@ -261,6 +265,7 @@ class JobPageBuilder:
         url = f"{self._admin.url('changelist')}?{urlencode({'queue': job.queue})}"
         yield _("Queue"), format_html('<a href="{}">{}</a>', url, job.queue)
         yield _("Priority"), -job.priority
+        # ``run`` counts claims, including those that a pump has released before the job started.
         was_released = any(each.outcome.kind == "released" for each in self._detail.attempts)
         starts = count_starts(job) if was_released else job.run
         yield _("Attempt"), cells.format_attempt_number(job) if starts else cells.EMPTY_CELL
@@ -349,6 +354,7 @@ class JobPageBuilder:
         outcome = attempt.outcome
         ran = attempt.ran_for
         is_newest = attempt is self._detail.attempts[0]
+        # Only the newest attempt shows when the job will run again.
         is_next_ahead = is_newest and job.state == "scheduled" and job.due_at > clock
         message = traceback = log = ""
         if self._may_see_sensitive:
@@ -403,6 +409,7 @@ class JobPageBuilder:
         ]
 
     def _build_displayed_value(self, job: Job, name: str) -> DisplayedPayloadOrOutput | None:
+        """Return the field ``name``, which is "payload" or "output", as the user may see it."""
         stored = getattr(job, name)
         if stored is None or not get_config().expose_sensitive:
             return None

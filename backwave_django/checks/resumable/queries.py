@@ -28,6 +28,7 @@ _REFINEMENTS: Final = {
     *("all", "filter", "exclude", "distinct", "annotate", "alias", "using"),
     *("select_related", "prefetch_related", "only", "defer"),
 }
+#: The methods after which iterating a queryset still gives one item for each row.
 _LISTINGS: Final = {*_REFINEMENTS, "order_by", "values", "values_list"}
 
 
@@ -39,7 +40,11 @@ class Query(NamedTuple):
 
 
 def read_query(source: FunctionSource, node: ast.expr) -> Query | None:
-    """Return the query that an expression stands for, if it begins at a model's manager."""
+    """Return the query that an expression stands for, if it begins at a model's manager.
+
+    ``Order.objects.filter(...).order_by(...)`` has the model ``Order`` and two calls. A query can
+    also begin at a related manager, as in ``Order.objects.get(...).items``.
+    """
     node = source.expand(node)
     if isinstance(manager := source.resolve(node), Manager):
         return Query(manager.model, ())
@@ -71,15 +76,19 @@ def find_ignored_orders(source: FunctionSource) -> Iterator[Mistake]:
 
 def _find_order(query: Query) -> str | None:
     """Return the field that a queryset is sorted by, unless that may be its primary key."""
+    # The order is known only if nothing but refinements follows ``order_by``, nothing has reversed
+    # the queryset, and the first field is a string literal.
     others = [call for call in query.calls if get_method_name(call) not in _REFINEMENTS]
     if not others or get_method_name(others[-1]) != "order_by":
         return None
     if any(get_method_name(call) == "reverse" for call in others):
         return None
-    field = get_argument(others[-1], 0, "")
+    order_by = others[-1]
+    field = order_by.args[0] if order_by.args else None
     if not (isinstance(field, ast.Constant) and isinstance(field.value, str)):
         return None
-    names = [getattr(argument, "value", None) for argument in others[-1].args]
+    names = [getattr(argument, "value", None) for argument in order_by.args]
+    # A related manager's model is unknown, so the primary key of any model counts.
     models = apps.get_models() if query.model is None else [query.model]
     for model in models:
         if is_order_of_primary_key(model, names):
@@ -96,6 +105,7 @@ def find_zipped_queries(source: FunctionSource) -> Iterator[Mistake]:
                 continue
             assert isinstance(gather, ast.Call)
             calls = get_argument(gather, 1, "calls")
+            # A variable that is assigned more than once may no longer hold the parts.
             if calls is None or source.bindings[parts] != 1:
                 continue
             inputs = list_names(source.expand(calls))
@@ -106,6 +116,11 @@ def find_zipped_queries(source: FunctionSource) -> Iterator[Mistake]:
 def _find_zips(
     source: FunctionSource, statement: ast.stmt, *, parts: str, inputs: set[str]
 ) -> Iterator[Mistake]:
+    """Yield the mistaken ``zip`` calls in one statement after a gather.
+
+    ``parts`` is the variable with the gather's result. ``inputs`` are the variables from which its
+    calls were built, such as ``orders`` in ``(ship.s(order.pk) for order in orders)``.
+    """
     for call in walk_scope(statement):
         if not (isinstance(call, ast.Call) and ast.unparse(call.func) == "zip"):
             continue
@@ -130,7 +145,10 @@ def _is_made_of(source: FunctionSource, node: ast.expr, parts: str) -> bool:
 
 
 def _may_change(source: FunctionSource, node: ast.expr) -> bool:
-    """Return whether an expression lists the rows of a query that is not held to given keys."""
+    """Return whether an expression lists the rows of a query, which a replay may find changed.
+
+    A filter such as ``pk__in=ids``, on any unique field, counts as selecting the same rows again.
+    """
     node = source.expand(node)
     if isinstance(node, ast.ListComp):
         return _may_change(source, node.generators[0].iter)

@@ -22,8 +22,8 @@ class Level(NamedTuple):
     """The scheduled jobs with one queue and priority.
 
     ``has_plain`` says whether a plain job is due. ``keyed_until`` is ``None`` if no keyed job is
-    due. Otherwise no due one is later than that. ``next_due`` is the first due time in the future.
-    Shelved jobs count in none of these.
+    due, and otherwise an upper bound for the due times of those that are. ``next_due`` is the first
+    due time in the future. Shelved jobs count in none of these.
     """
 
     queue: str
@@ -51,8 +51,9 @@ class Survey(NamedTuple):
     next opening of a closed queue that has scheduled jobs, or the next end of a job type's pause.
     ``skipped_types`` names the job types that are not claimable.
 
-    If the store ``has_floors``, it may have overlooked jobs, and then looks again by ``opens_at``.
-    Its reads begin at each level's oldest unshelved job, so even one blocked job is worth shelving.
+    A store that ``has_floors`` saves time by not reading its indexes from the beginning. It may
+    then have overlooked jobs, and looks again by ``opens_at``. Its reads begin at each level's
+    oldest unshelved job, so one blocked job holds that position back, and is worth shelving.
     """
 
     levels: Sequence[Level]
@@ -117,9 +118,9 @@ class ClaimTables(Protocol):
     def shelve(self, counts: Mapping[Level, int]) -> int:
         """Put the newest due keyed jobs of these levels on a new shelf, and return their number.
 
-        Shelves are numbered in the order of their commits. Locked jobs are skipped, and so are all
-        while another claim is shelving. Whatever leases a job, or changes its subqueue or its due
-        time, takes it off its shelf.
+        ``counts`` says how many jobs to take from each level. Locked jobs are skipped, and nothing
+        is shelved while another claim is shelving. Shelves are numbered in the order of their
+        commits. Whatever leases a job, or changes its subqueue or due time, takes it off its shelf.
         """
 
     def unshelve_early_jobs(self, queue: str, *, from_shelf: int) -> None:
@@ -133,12 +134,18 @@ class ClaimTables(Protocol):
     ) -> Mapping[Subqueue, JobPosition] | None:
         """Return up to ``limit`` keyed subqueues, due or not, each with its first job.
 
-        Return ``None`` while they may be full of paused jobs that ``read_jobs`` would pass over.
-        Unless asked for ``with_shelved``, the store may leave shelved jobs out.
+        With ``one_per_share``, only the first subqueue of each share is listed. Without
+        ``with_shelved``, the store may leave shelved jobs out.
+
+        Return ``None`` while the store is still moving the jobs of paused types. The subqueues may
+        then be full of such jobs, which ``read_jobs`` would have to pass over.
         """
 
     def find_subqueues(self, queue: str, key: str, *, limit: int) -> Mapping[Subqueue, JobPosition]:
-        """Return the subqueues of the first ``limit`` jobs whose only limit key is ``key``."""
+        """Return the subqueues of the first ``limit`` jobs whose only limit key is ``key``.
+
+        After a key's limit has changed, this finds its jobs sooner than a scan of the queue would.
+        """
 
     def read_jobs(
         self, subqueues: Sequence[Subqueue], *, limit: int
@@ -159,7 +166,10 @@ class ClaimTables(Protocol):
         """
 
     def announce_freed_slots(self) -> tuple[Collection[str], bool]:
-        """Record a limit change, for all pumps, for each kept limit in which a job has ended.
+        """Tell all pumps of the slots that ended jobs have freed under kept limits.
+
+        Under a *kept* limit, a job keeps its slot until it has finished, even without a lease. The
+        pumps learn of the freed slots from ``read_limit_changes``.
 
         Return the keys that count those limits' slots, and whether there may be more.
         """
@@ -190,7 +200,10 @@ class ClaimTables(Protocol):
         """
 
     def lease_unlimited(self, subqueues: Sequence[Subqueue], *, limit: int) -> Sequence[LeasedJob]:
-        """Lease up to ``limit`` jobs from plain subqueues whose queues have no limit, in order."""
+        """Lease up to ``limit`` jobs from plain subqueues whose queues have no limit, in order.
+
+        Unlike ``lease``, this needs no locked keys, so one call can serve several levels.
+        """
 
     def save_buckets(self, buckets: Mapping[str, RateBucket]) -> None:
         """Store the buckets of locked keys."""

@@ -3,7 +3,8 @@
 The instant of an event comes with ``step``, not with the event.
 
 A *hint* is a notification that may be wrong or missing. An *embedded* pump runs inside another
-program, such as a web server.
+program, such as a web server. With ``batch``, one *call* of a job function serves several jobs. The
+call ends with one event, in which a job that has ended differently has its *own end*.
 """
 
 from collections.abc import Iterable, Mapping
@@ -54,7 +55,8 @@ class CancelHinted(Struct, frozen=True, kw_only=True):
 class SettleHinted(Struct, frozen=True, kw_only=True):
     """A job may be waiting for parents that have ended, which only a settle sweep will notice.
 
-    The hint ``is_urgent`` if that is certain, and no sweep has just tried in vain.
+    The hint ``is_urgent`` if such a job is known to exist, unless a sweep has just failed to
+    settle it.
     """
 
     is_urgent: bool
@@ -169,10 +171,11 @@ class AttemptReleased(_AttemptEnd, frozen=True, kw_only=True):
     #: A new configuration, if the worker has only just imported the job's type. The job was claimed
     #: without the options of its type, and has not begun.
     config: DriverConfig | None = None
-    #: The time spent on giving their type's current limit key to this job and those behind it. It
-    #: is set only if the remaining jobs can wait for theirs, because they block no other job.
+    #: If the job's stored limit key was outdated, the worker has *rekeyed* it and the jobs behind
+    #: it. This is how long that took, so that the pump can rest before it rekeys more. It is
+    #: ``None`` if the remaining outdated jobs cannot wait, because they block other jobs.
     rekeying_took: timedelta | None = None
-    #: If some jobs of a batch have kept its function from being called, this has their ends.
+    #: If a call was not made because of some of its jobs, such as undecodable ones, their ends.
     own_ends: tuple[OwnEnd, ...] = ()
 
 
@@ -271,7 +274,8 @@ class ReportReturned(Struct, frozen=True, kw_only=True):
 class HeartbeatReturned(Struct, frozen=True, kw_only=True):
     """The store answered a heartbeat.
 
-    ``may_have_committed`` has those of the lost leases that a running atomic job may have ended.
+    An atomic job deletes its own lease when it commits, so a missing lease need not be lost.
+    ``may_have_committed`` has the missing leases whose atomic jobs may have just committed.
     """
 
     answer: HeartbeatResult
@@ -314,10 +318,11 @@ class DeadPumpsFound(Struct, frozen=True, kw_only=True):
 
 
 class Registered(Struct, frozen=True, kw_only=True):
-    """The pump has registered, and has read what the pumps before it have left.
+    """The pump has registered, and has read the records of the pumps that started before it.
 
-    Their records show that the database has been reachable since ``reachable_since``. ``purges`` is
-    false if one of them has only just started, and so has just purged.
+    These show that the database has been reachable since ``reachable_since``. ``purges`` says
+    whether this pump begins with a purge. It does not if another pump has only just started, and so
+    has just purged.
     """
 
     reachable_since: datetime
@@ -325,7 +330,7 @@ class Registered(Struct, frozen=True, kw_only=True):
 
 
 class FirstStartEnded(Struct, frozen=True, kw_only=True):
-    """The first process of the pump's pool has started, or has failed to."""
+    """The first process of the pump's pool has started, or has failed to, so claims may begin."""
 
 
 class LostJobsFound(Struct, frozen=True, kw_only=True):

@@ -79,6 +79,7 @@ def allowed_starts(rate: Rate | UnreadableRate, bucket: RateBucket | None, *, no
             rate.number - sum(counter.number for counter in _unexpired_counters(rate, bucket, now)),
         )
     available = rate.available_tokens(bucket and bucket.full_at, now=now)
+    # Once the turn of starts has come, one job may start even without a token.
     if isinstance(rate, Rate) and bucket and bucket.start_turn_at and bucket.start_turn_at <= now:
         return max(available, 1)
     return available
@@ -102,7 +103,9 @@ def next_allowed_start(
 
 
 def _next_start_in_token_bucket(rate: Rate, bucket: RateBucket, now: datetime) -> datetime:
+    """Return when the bucket has a whole token again, or the turn of starts if that is earlier."""
     if _time_in_debt(rate, bucket, now):
+        # The bucket has its first token when it lacks only the other ``number - 1``.
         token_at = bucket.full_at - (rate.number - 1) * rate.interval
     else:
         token_at = rate.next_token_at(bucket.full_at, now=now)
@@ -120,8 +123,12 @@ def consume_tokens(
     now: datetime,
     overridden: Rate | None = None,
 ) -> RateBucket:
-    """Return the bucket after ``count`` jobs of ``queue`` have started ``now``."""
-    if bucket and _time_in_debt(rate, bucket, now):  # Only ``start_turn_at`` allowed this start.
+    """Return the bucket after ``count`` jobs of ``queue`` have started ``now``.
+
+    ``overridden`` is a strict rate that ``rate`` replaces, as when an operator overrides the code.
+    """
+    if bucket and _time_in_debt(rate, bucket, now):
+        # Only the turn of starts has allowed this start. It ends that turn, and adds to the debt.
         return RateBucket(bucket.full_at + count * rate.interval, str(rate), now, queue)
     if not rate.strict:
         return RateBucket(
@@ -138,7 +145,7 @@ def consume_tokens(
 def spend_tokens(
     rate: Rate, bucket: RateBucket | None, amount: int, *, queue: str, now: datetime
 ) -> RateBucket:
-    """Return the bucket of a normal rate without ``amount`` tokens, even if that means debt."""
+    """Take ``amount`` tokens from a normal rate's bucket, even if that leaves it in debt."""
     # Claims of every release assume that an empty bucket refills in ``number`` intervals. Intervals
     # are rounded up, so that is slightly more than a period. Spent tokens cost their exact time, so
     # this surplus must count as used, or jobs could spend more than one period's budget.
@@ -190,6 +197,10 @@ def time_to_repay(rate: Rate, tokens: Fraction | int) -> timedelta:
 
 
 def _time_in_debt(rate: Rate, bucket: RateBucket | None, now: datetime) -> timedelta:
+    """Return how long the bucket needs to repay its debt, which is zero if it has none.
+
+    An empty bucket refills in ``number`` intervals, so any time beyond that is debt.
+    """
     if rate.strict or bucket is None or bucket.taken_at is None:
         return ZERO
     # A clock that is set back makes a bucket look emptier, but never adds to what it owed.
@@ -207,7 +218,8 @@ def count_in_window(
 ) -> RateBucket:
     """Return the bucket of a strict rate with ``new`` starts, and without those that have expired.
 
-    Starts are also kept for the period of the strict rate that ``rate`` has ``overridden``.
+    A rate with a longer period may come back into force: the one that the bucket was stored under,
+    or the strict rate that ``rate`` has ``overridden``. So starts are kept for the longest period.
     """
     stored = parse_stored_rate(bucket.rate) if bucket and bucket.rate != str(rate) else None
     longest = _longest_strict_rate(rate, stored, overridden)
@@ -237,6 +249,7 @@ def refund_token(
     counted_at = claimed_at + rate.margin
     if counted_at <= now - _window_length(rate):  # Its counter may be gone.
         return bucket
+    # A counter is dated by its last start, so this start is in the first one that is not earlier.
     starts = list(bucket.starts)
     for index, (at, number) in enumerate(starts):
         if at >= counted_at and number:
@@ -248,11 +261,16 @@ def refund_token(
 def postpone_start(
     rate: Rate, bucket: RateBucket, *, old: datetime, new: datetime, now: datetime
 ) -> RateBucket:
-    """Return the bucket of a strict rate with one start moved from ``old`` to ``new``."""
-    is_counted = old + rate.margin > now - _window_length(rate)
-    times = (at - rate.margin for at, number in bucket.starts if number)
-    if is_counted and not any(old <= at <= new for at in times):
-        return bucket  # Its counter is later than ``new`` already.
+    """Return the bucket of a strict rate with one start moved from ``old`` to ``new``.
+
+    A claim counts a start at once, but the job may then have to wait for its permit.
+    """
+    is_unexpired = old + rate.margin > now - _window_length(rate)
+    counter_times = (at - rate.margin for at, number in bucket.starts if number)
+    # The start is in the first counter from ``old`` on. If that is dated after ``new``, the start
+    # already counts for long enough.
+    if is_unexpired and not any(old <= at <= new for at in counter_times):
+        return bucket
     bucket = refund_token(rate, bucket, claimed_at=old, now=now)
     return count_in_window(rate, bucket, StartCounter(new, 1), queue=bucket.queue, now=now)
 
@@ -282,6 +300,7 @@ def adapt_bucket_to_rate(
     if rate.strict:
         return _adapt_to_strict_rate(rate, previous, bucket, now, max_lead)
     # The rest of this function is for a normal rate, which is a token bucket.
+    # A smaller debt than this may only be the difference between two pumps' clocks.
     if _time_in_debt(previous, bucket, now) > MAX_RATE_CLOCK_SKEW:
         return _carry_debt_over(rate, previous, bucket, now)
     full_at = bucket.full_at
@@ -290,6 +309,7 @@ def adapt_bucket_to_rate(
         # A few starts of the last second must not use up a new rate per day.
         is_forgiving = by_operator and rate.period > previous.period
         full_at = min(full_at, refilled_at) if is_forgiving else refilled_at
+    # Without debt, a bucket is at worst empty, so cap the time that it takes to refill.
     latest_full_at = now + rate.number * rate.interval + MAX_RATE_CLOCK_SKEW
     if full_at > latest_full_at:
         return RateBucket(latest_full_at, str(rate), now, bucket.queue), True
@@ -343,6 +363,7 @@ def _build_sliding_window_bucket(
     rate: Rate, starts: tuple[StartCounter, ...], queue: str | None
 ) -> RateBucket:
     last = starts[-1].at
+    # ``full_at`` is two windows after the last start, which the stored format requires.
     return RateBucket(last + 2 * _window_length(rate), str(rate), last, queue, starts)
 
 
@@ -352,7 +373,10 @@ def window_margin(rate: Rate) -> timedelta:
 
 
 def number_window(rate: Rate, at: datetime) -> int:
-    """Return which window ``at`` is in, if time is cut into spans for which a start counts."""
+    """Return the number of the window that ``at`` is in, counted from the epoch.
+
+    Each window is as long as a start counts. ``permits`` favours throttling jobs in the even ones.
+    """
     return (at - _EPOCH) // (_window_length(rate) + rate.margin)
 
 

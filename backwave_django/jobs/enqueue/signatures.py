@@ -3,6 +3,7 @@
 ``job.s(...)`` creates one, and workflows, schedules and ``ctx.gather`` take them. A signature
 remembers the tenant in which it was created, and refuses to be enqueued in another. It also
 remembers the ``owned_by`` block around it, so that its job gets that owner after the block too.
+A job is *marked* if it has ``even_if_closed=True``, and so runs even if its owner is closed.
 """
 
 from collections.abc import Mapping
@@ -184,7 +185,7 @@ class Signature[R = Any]:
         With ``include_carried_values``, its jobs get the current values of ``CARRY``. Raises the
         errors of ``enqueue`` for arguments that do not fit or cannot be stored.
         """
-        if include_carried_values:
+        if include_carried_values:  # The values must be those of the signature's own tenant.
             job = self.new_job()
         else:
             job = self.caller.new_job(self.args, self.kwargs, include_carried_values=False)
@@ -203,6 +204,7 @@ class Signature[R = Any]:
             limit_key=job.limit_key,
             share=job.share,
             about=job.about,
+            # An empty owner means that the caller has asked for none, rather than not given one.
             job_owner="" if job.is_shared else job.owner,
             even_if_closed=job.exemption is not None,
             catch_up=catch_up,

@@ -58,8 +58,9 @@ def mask_top_level(
 
 
 def _mask_scalar(value: object, mask_string: Callable[[str], str]) -> object:
+    """Return a value's text with its secrets masked, or the value itself if it has none."""
     try:
-        # A time is shown as its string. Its ``repr()`` has a zone's ``key=``, like a secret.
+        # The ``repr()`` of a time has its zone's ``key=``, which would be taken for a secret.
         shown = str(value) if isinstance(value, datetime | time) else value
         text = shown if isinstance(shown, str) else repr(shown)
     except Exception:  # Sentry's events may contain any object of the project.
@@ -96,8 +97,8 @@ def mask_call(
 def _mask_mail_contents(mail: dict[str, object]) -> dict[str, object]:
     """Return the fields of a mail without its bodies and attachments, which may hold a reset link.
 
-    Unlike other secrets, these are not kept from the SQL of a search, so the time that a search
-    takes may depend on them. Otherwise each search would have to read every mail.
+    A search never compares its words with other secrets in SQL, but it does with these, so the time
+    that it takes may depend on them. Otherwise each search would have to read every mail.
     """
 
     def mask(name: str, value: object) -> object:
@@ -127,7 +128,11 @@ def get_declared_secret_names(wire_name: str) -> Sequence[str]:
 
 
 def list_job_names_with_unnamed_secrets() -> list[str]:
-    """Return the job types whose payloads may have a secret that only the declaration reveals."""
+    """Return the job types whose payloads may have a secret that only the declaration reveals.
+
+    That is a declared secret, or a positional argument, which is stored without its name. A regex
+    cannot find those in stored JSON, so queries must select these jobs by their type.
+    """
     return [
         job_type.wire_name
         for job_type in registry.all()
@@ -177,20 +182,23 @@ def build_masked_json_regex() -> str:
 
     It matches some other JSON too. Both Python and the databases can run it.
     """
+    # These match the ``:password@`` of a URL, and the escapes that may hide a secret's name.
     credentials = r'[:/]([^":/\\]|\\.)*@'
     escapes = r'%[0-9a-f][0-9a-f]|\\\\u|"\$bytes"'
     return f"{build_secret_stem_regex()}|{credentials}|{escapes}"
 
 
 def list_masked_json_substrings() -> list[str]:
-    """Return strings of which each match of ``build_masked_json_regex`` has one, in some case."""
+    """Return strings of which each match of ``build_masked_json_regex`` has one, ignoring case."""
     return ["@", "$", "%", "\\", *build_secret_stem_regex().split("|")]
 
 
 def get_celery_kwargsrepr(call: Any) -> str | None:
     """Return Celery's ``kwargsrepr`` of a task whose arguments are pickled or compressed.
 
-    The string is empty if it may name a secret. Returns ``None`` for any other payload.
+    Such arguments are not decoded for display, so pages and searches use this header instead.
+    ``call`` is the decoded payload. The string is empty if there are no keyword arguments, or if
+    one may be a secret. Returns ``None`` for any other payload.
     """
     try:
         message = json.loads(call[CELERY_MESSAGE_KEY])

@@ -39,7 +39,10 @@ _MAX_LIMIT_KEYS_PER_QUEUE: Final = 200
 
 
 class DueJobGroup(NamedTuple):
-    """A summary of the due jobs of one queue that have the same limit key, or no key."""
+    """A summary of the due jobs of one queue that have the same limit key, or no key.
+
+    ``due_at`` is when the longest wait began, and ``wire_name`` is the type of any one job.
+    """
 
     queue: str
     limit_key: str | None
@@ -95,7 +98,10 @@ class GroupWithLimits(NamedTuple):
 
 
 def _due_job_groups_sql(number: int, *, is_keyed: bool, condition: str = "") -> str:
-    """Return SQL that groups up to ``COUNT_LIMIT`` due jobs of queue ``number`` by limit key."""
+    """Return SQL that groups up to ``COUNT_LIMIT`` due jobs of one queue by limit key.
+
+    One statement reads several queues, so ``number`` is appended to the names of its parameters.
+    """
     # Each order is that of an index, which keeps the planner from scanning the table.
     if is_keyed:
         index = "backwave_job_claim_keyed"
@@ -152,6 +158,7 @@ class DueJobReader:
         """Yield each queue's name, and how many of its due jobs fit under their keys' limits."""
         for view, first_groups in self.read_first_groups(views, include_resumed=True):
             job_groups = first_groups
+            # Jobs that cannot start at all may have filled the first read, and hide others.
             if any(each.is_stopped for each in first_groups):
                 groups = self.iter_all_groups(
                     view, first_groups, due_by=self._clock, include_resumed=True
@@ -168,7 +175,9 @@ class DueJobReader:
     ) -> Iterator[tuple[QueueView, Sequence[GroupWithLimits]]]:
         """Yield each queue with its first due jobs, grouped by limit key.
 
-        The jobs of paused types are left out, and by default those of recently resumed ones.
+        The jobs of paused types are left out. A type that was resumed within the queue's maximum
+        wait still has the backlog of its pause, which is no stall. So its jobs are left out too,
+        unless ``include_resumed`` is set.
         """
         # SQLite limits the number of parts in a statement.
         for start in range(0, len(views), MAX_QUEUES):
@@ -197,9 +206,12 @@ class DueJobReader:
         If ``first_groups`` may lack some, this reads up to ``COUNT_LIMIT`` such jobs of each key.
         So the health check takes longer the more keys have overdue jobs.
         """
-        if not view.counts.due.more and len(first_groups) < _MAX_LIMIT_KEYS_PER_QUEUE:
+        # The first read was cut short if the queue has too many due jobs, or too many keys.
+        is_complete = not view.counts.due.more and len(first_groups) < _MAX_LIMIT_KEYS_PER_QUEUE
+        if is_complete:
             yield from first_groups
             return
+        # Keep the one group without a key, and read the others again, a page of keys at a time.
         yield from (each for each in first_groups if each.group.limit_key is None)
         parameters = self._build_parameters([view], include_resumed=include_resumed)
         parameters |= {"now": due_by, "after": ""}
@@ -209,7 +221,7 @@ class DueJobReader:
         ):
             has_more = sum(group.jobs for group in page) >= COUNT_LIMIT
             if has_more and len(page) > 1:
-                page.pop()  # The page may have ended before this key's oldest job.
+                page.pop()  # Its oldest job may be past the page's end, so the next page reads it.
             parameters["after"] = page[-1].limit_key
             page.sort(key=lambda group: group.due_at)
             for start in range(0, len(page), MAX_BATCH):
@@ -288,6 +300,8 @@ def _count_jobs_within_limits(job_groups: Iterable[GroupWithLimits]) -> int:
             for limit in limits
             if limit.imminent_starts is not None
         ]
+        # Under a kept limit, a new job also needs a slot that no waiting job keeps. Such slots are
+        # counted under a key of their own, apart from the running jobs.
         unkept_slots = {
             slot_key(limit.key): (limit.number or 0) - (limit.kept or 0)
             for limit in job_group.kept_limits

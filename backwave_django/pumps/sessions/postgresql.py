@@ -72,7 +72,7 @@ class ReusePolicy(Reuse, frozen=True, kw_only=True):
 
 def build_reset(raw: Any, *, restore: bytes = b"") -> bytes:
     """Return the statements that reset a session and then run ``restore``, in one round trip."""
-    if raw.prepare_threshold is not None:
+    if raw.prepare_threshold is not None:  # psycopg prepares statements, and relies on them later.
         return b"; ".join([_DISCARD_ALL_EXCEPT_PREPARED, restore])
     if restore:  # DISCARD ALL cannot share a round trip with another statement.
         return b"; ".join([_DISCARD_ALL_EXCEPT_PREPARED, b"DEALLOCATE ALL", restore])
@@ -96,6 +96,7 @@ class PostgresSession(ServerSession):
         if policy.obstacle is None:
             self._initial_state = _snapshot_client_state(raw)
             self._initial_settings = self._get_reported_settings()
+            # A replica is read-only from the start, so that is no sign of a failover there.
             self._is_replica = self._reports_read_only() and may_be_replica(wrapper)
 
     def is_busy(self) -> bool:
@@ -110,6 +111,7 @@ class PostgresSession(ServerSession):
         self._cancel_requests.send()
 
     def _note_unreplicated_commit(self, notice: psycopg.errors.Diagnostic) -> None:
+        """Note if our cancellation has ended a commit's wait for a synchronous standby."""
         # The server reports success, with a warning whose SQLSTATE is the generic one.
         if notice.source_function == "SyncRepWaitForLSN":
             self.has_unreplicated_commit = True
@@ -124,8 +126,10 @@ class PostgresSession(ServerSession):
         """Return false if this idle connection has broken, or its server has become read-only."""
         pgconn = self.raw.pgconn
         try:
+            # If the server has closed the connection, the first call reads only its last message.
+            # The second one meets the end of the stream, and raises.
             pgconn.consume_input()
-            pgconn.consume_input()  # the first one reads the reason, the second one the end
+            pgconn.consume_input()
             if not (self._policy.pings and self.is_due_for_ping()):
                 return True
             result = self._execute(b"SHOW transaction_read_only", PING_TIMEOUT_SECONDS)
@@ -152,6 +156,8 @@ class PostgresSession(ServerSession):
         if self.is_needed_by_others():
             return Obstacle.FULL_POOLER
         self.reset(timeout_seconds=_RESET_TIMEOUT_SECONDS)
+        # Look for what no reset has undone: settings that a pooler keeps for this client, a server
+        # that has become read-only, and changes to the Python object.
         if policy.needs_same_settings and self._get_reported_settings() != self._initial_settings:
             return Obstacle.SETTINGS
         if self._reports_read_only() and not self._is_replica:
@@ -191,6 +197,7 @@ class PostgresSession(ServerSession):
         return result
 
     def _is_idle(self) -> bool:
+        """Return whether the connection is known to be outside any transaction and pipeline."""
         pgconn = self.raw.pgconn
         return bool(
             _has_expected_internals(self.raw)

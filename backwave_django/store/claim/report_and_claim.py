@@ -43,11 +43,13 @@ def report_and_claim(
         session.get_state(FastPathCache).forget_positions()
     with postpone_due_hints(session) as now_due:
         combined = _try_report_and_claim_together(session, outcomes, request, now=now)
+        # ``jobs`` is ``None`` if the two could not be combined, so that the claim is still to come.
         reported, jobs = combined or (report(session, outcomes, now=now), None)
-        # The report may have made jobs due, such as the next link of a chain.
-        own_levels = [level for level in now_due if level[0] in request.queues]
+        # The report may have made jobs due, such as the next link of a chain. ``now_due`` counts
+        # them by level. If the pump knows of no other new jobs, its claim may skip the survey.
+        own_levels = [(queue, priority) for queue, priority in now_due if queue in request.queues]
         expects_only_dependents = bool(own_levels) and not request.announced
-        if own_levels:
+        if own_levels:  # Make both the survey and the fast path look there.
             request = replace(request, announced=(*request.announced, *own_levels))
             # The cache has the stored priority, which is negated.
             stored_levels = [(queue, -priority) for queue, priority in own_levels]

@@ -44,31 +44,33 @@ def insert_with_tenant_checks(
     # Debouncing overwrites the tags of the waiting job, so those are read before.
     debounced = [job.unique_key for job in jobs if job.debounce is not None]
     tags_by_job = dict(rows.filter(unique_live__in=debounced).values_list("pk", "tags"))
+    # A refusal must undo the write. That needs no transaction for a single job that neither
+    # debounces nor cancels, because it is refused only as a duplicate, which was not inserted.
     may_cancel = jobs[0].if_duplicate in {IfDuplicate.REPLACE, IfDuplicate.SUPERSEDE}
     may_roll_back = len(jobs) > 1 or debounced or may_cancel
     while True:
         with transaction.atomic(using=rows.db) if may_roll_back else nullcontext():
             results = insert(jobs)
             collisions = _pair_with_existing_jobs(rows, list(zip(jobs, results, strict=True)))
-            unknown = rows.filter(
-                pk__in={stored_id for _job, stored_id in collisions} - tags_by_job.keys()
-            )
+            unread_ids = {stored_id for _job, stored_id in collisions} - tags_by_job.keys()
+            unread_rows = rows.filter(pk__in=unread_ids)
             # The check needs the old tags of each job that a debounce has overwritten. If one of
             # these jobs appeared after the tags were read, roll back, read them, and try again.
             if all(
                 job.debounce is None or stored_id in tags_by_job for job, stored_id in collisions
             ):
                 _raise_if_tenants_differ(
-                    collisions, tags_by_job | dict(unknown.values_list("pk", "tags"))
+                    collisions, tags_by_job | dict(unread_rows.values_list("pk", "tags"))
                 )
                 return results
             transaction.set_rollback(True, using=rows.db)  # The waiting job came just now.
-        tags_by_job |= dict(unknown.values_list("pk", "tags"))
+        tags_by_job |= dict(unread_rows.values_list("pk", "tags"))
 
 
 def _raise_if_parent_is_foreign(parents: set[UUID]) -> None:
     """Raise ``UnknownParent`` for a parent of another tenant. The public schema is allowed."""
     with tenants.in_commit_callback_tenant():
+        # A job of the public schema either has no tenant's tag, or has one with that schema's name.
         public = [{name: tenants.public_schema()} for name in tenant_tags()]
         foreign = other_tenants_job_ids(pk__in=parents, tags__has_any_keys=list(tenant_tags()))
         in_public = [other_tenants_job_ids(pk__in=foreign, tags__contains=tags) for tags in public]
@@ -81,6 +83,7 @@ def _pair_with_existing_jobs(
 ) -> list[tuple[NewJob, UUID]]:
     """Return each new job that duplicates or replaces a stored job, with that job's ID."""
     new_ids = {job.id for job, _result in pairs}
+    # The result for a duplicate has the ID of the job that already holds the key.
     collisions = [(job, result.id) for job, result in pairs if result.id not in new_ids]
     new = {job.id: job for job, result in pairs if result.created}
     # A job that replaces another is created, so the results do not name the old one. That is the
@@ -98,7 +101,8 @@ def _pair_with_existing_jobs(
         job.unique_key: job for job in new.values() if job.if_duplicate is IfDuplicate.SUPERSEDE
     }
     if superseding:
-        is_cancelled = Q(cause=Cause.SUPERSEDED, terminal_at__gte=pairs[0][1].created_at)
+        _first_job, first_result = pairs[0]
+        is_cancelled = Q(cause=Cause.SUPERSEDED, terminal_at__gte=first_result.created_at)
         older = rows.filter(is_cancelled | Q(terminal_at=None), unique_key__in=superseding)
         collisions += [(superseding[key], pk) for key, pk in older.values_list("unique_key", "pk")]
     return collisions

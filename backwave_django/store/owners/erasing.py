@@ -41,7 +41,10 @@ class _EndedJobRow(NamedTuple):
 
     @property
     def is_left_to_retention(self) -> bool:
-        """Whether this is marked work that would be done again if its unique key were deleted."""
+        """Whether this is a marked job whose unique key still keeps its work from being repeated.
+
+        Deleting the job would free that key, so it stays until its retention ends.
+        """
         if self.exemption is not Exemption.MARKED or self.terminal_at is None:
             return False
         if self.if_duplicate == IfDuplicate.ALLOW_AFTER_FAILURE:
@@ -108,6 +111,7 @@ class DeletionBatch(Struct):
     size: int = MAX_BATCH
     #: The jobs that the last transaction has tried to delete.
     tried: list[UUID] = []
+    #: The job whose deletion a foreign key has refused, once the batch had only that job.
     referenced: UUID | None = None
 
     def record_refusal(self) -> None:
@@ -121,7 +125,7 @@ def check_page_of_jobs(
     session: Session, owner: ClosedOwner, *, now: datetime
 ) -> ClosedOwner | None:
     """Look for a marked job that has failed among the next of an owner's ended jobs."""
-    if owner.is_incomplete:
+    if owner.is_incomplete:  # One obstacle is enough to keep this visit from deleting jobs.
         return None
     page = _read_ended_jobs(session, owner, limit=_CHECK_BATCH)
     if not page:
@@ -144,7 +148,7 @@ def delete_page_of_jobs(
     obstacles = dict.fromkeys((job.id for job in page), Obstacle.LOCKED_ROW)
     if batch.referenced in obstacles:
         obstacles[batch.referenced] = Obstacle.FOREIGN_KEY
-    else:
+    else:  # Grow back after a halving. If this page is refused too, it is halved again.
         batch.size = min(2 * batch.size, MAX_BATCH)
     locked = lock_job_ids(session, obstacles.keys() - {batch.referenced}, may_wait=False)
     batch.referenced = None
@@ -155,11 +159,13 @@ def delete_page_of_jobs(
             del obstacles[job.id]
         else:
             obstacles[job.id] = _find_obstacle_if_undeletable(job)
+    # The jobs that have got this far can go, unless other jobs really need them.
     candidates = [job_id for job_id in locked if obstacles.get(job_id) is Obstacle.SHARED_WORK]
     deletable = find_deletable_jobs(session, candidates)
     batch.tried = [job.id for job in deletable]
     for job_id in batch.tried:
         del obstacles[job_id]
+    # A deletion that skips some jobs does not say which, so this obstacle names none.
     if deletable and delete_jobs(session, deletable, may_wait=False) < len(deletable):
         owner = owners.note_obstacle(owner, Obstacle.LOCKED_ROW, job_id=None, now=now)
 
@@ -207,4 +213,4 @@ def delete_page_of_other_rows(
                 remove_schedule(session, schedule.name)
     else:
         return None
-    return owner._replace(visit_at=now)
+    return owner._replace(visit_at=now)  # There may be more, so the next page is due at once.

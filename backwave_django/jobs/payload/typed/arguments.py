@@ -4,6 +4,10 @@ This applies ``dump`` and ``load`` to each argument, with the annotation of its 
 
 A *typed value* is a dataclass, an enum member or a Pydantic or msgspec model, and *plain data* is
 anything else, such as a dict. *Notes* are remarks about a conversion for the person who caused it.
+
+An upcast or an operator edits arguments as plain data. ``_apply_edits`` then compares the result
+with the stored arguments, so that objects keep their classes, and only changes are converted.
+A parameter called ``where`` describes an argument for messages, as in "argument 'order'".
 """
 
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
@@ -82,7 +86,8 @@ class TypedArguments:
                 )
             return loaded
 
-        return self.map(load_one, *_apply_edits(stored, upcast(*to_plain(stored))))
+        edited = upcast(*to_plain(stored))
+        return self.map(load_one, *_apply_edits(stored, edited))
 
     def load_typed_in(
         self,
@@ -107,6 +112,8 @@ class TypedArguments:
             notes.extend(f"In {where}, {note}." for note in sorted(found)[:_MAX_NOTES])
             return loaded
 
+        # A form shows values such as decimals as text, which must not count as an edit. So put
+        # back the stored values: first of objects' unchanged fields, then of whole arguments.
         args, kwargs = restore_untouched(stored, given)
         old_args, old_kwargs = to_plain(stored)
         edited = (
@@ -116,13 +123,17 @@ class TypedArguments:
         return self.map(load_one, *_apply_edits(stored, edited)), notes
 
     def _get_annotation(self, name: str) -> Any:
-        """Return the annotation of an argument, or ``Any``. Those for ``*args`` have no name."""
+        """Return the annotation of an argument, or ``Any``.
+
+        An argument without a parameter of its own gets the annotation of ``**kwargs``, or that of
+        ``*args`` if ``name`` is empty.
+        """
         parameter = self._parameters.get(name)
         if parameter is None or parameter.kind in _VARIADIC_KINDS:
             kind = Parameter.VAR_KEYWORD if name else Parameter.VAR_POSITIONAL
             parameter = next((p for p in self._parameters.values() if p.kind is kind), None)
         annotation = self._annotations.get(parameter.name, Any) if parameter else Any
-        # These describe all of the ``*args`` or ``**kwargs`` together.
+        # ``Unpack`` describes all of the ``*args`` or ``**kwargs`` together, not one of them.
         return Any if split_generic(annotation)[0] is Unpack else annotation
 
     def find_plain(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> list[str]:
@@ -141,9 +152,12 @@ class TypedArguments:
         )
 
     def _load_typed_in(self, value: object, name: str, where: str, notes: set[str]) -> Any:
+        """Convert one argument that an operator has typed, and add any remarks to ``notes``."""
         annotation = self._get_annotation(name)
         parameter = self._parameters.get(name)
         if parameter and annotation is Any and name in self._annotations:
+            # An annotation that fails to resolve also counts as ``Any``. Resolve it again, to tell
+            # the operator why nothing is converted.
             try:
                 resolve_parameter(parameter, self._function)
             except Exception as error:  # An annotation can be any expression.
@@ -188,6 +202,7 @@ def _lacks_class(value: Any, annotation: Any) -> bool:
         if type(value) is dict and any(_lacks_class(v, parameters[-1]) for v in value.values()):
             return True
         return any(_lacks_class(item, parameters[0]) for item in value)
+    # The members of Django's choices equal their plain values, so either will do.
     is_plain = type(value) in {dict, list, tuple, str, int, float}
     return is_plain and names_typed_class(origin) and not isinstance(origin, ChoicesType)
 
@@ -199,5 +214,7 @@ def _apply_edits(stored: Arguments, edited: Arguments) -> Arguments:
         for args, kwargs in (stored, edited)
     )
     values = apply_edits(before, after)
-    args = tuple(values.pop(name) for name in list(values)[: len(edited[0])])
+    # The positional arguments come first. What remains after them are the keyword arguments.
+    edited_args, _edited_kwargs = edited
+    args = tuple(values.pop(name) for name in list(values)[: len(edited_args)])
     return args, values

@@ -59,6 +59,7 @@ def load(
     An ``Edited`` value is converted to ``annotation`` if a person has typed it in, or if the
     annotation names a dataclass, an enum or a model. Remarks about that are added to ``notes``.
     """
+    # ``is_typed_in`` affects only the conversion of the whole argument, not that of its fields.
     for_fields, for_argument = Converter(), Converter(is_typed_in=is_typed_in)
     try:
         loaded = _Loader(wire_name, for_fields).load(value, tuple(iter_classes(annotation)))
@@ -110,7 +111,11 @@ class _Loader:
         return value
 
     def _load_rebuilt(self, value: Any, expected: tuple[type, ...]) -> Any:
-        """Restore each moved object whose class the annotation of its new place allows."""
+        """Restore each moved object whose class the annotation of its new place allows.
+
+        ``ObjectFields`` is a dict that was made from a stored object, its ``origin``. If that class
+        does not belong here, it stays a dict, which may still have objects among its values.
+        """
         cls = type(value)
         load = self._load_rebuilt
         if cls is list or cls is tuple:
@@ -125,6 +130,7 @@ class _Loader:
         return value
 
     def _is_expected(self, stored: StoredObject, expected: tuple[type, ...]) -> bool:
+        """Return whether the stored class is an expected one, or a subclass of one."""
         with suppress(ValueRefused):
             bases = self._find_class(stored, expected).__mro__
             return any(cls in bases for cls in filter(classes.is_typed_class, expected))
@@ -147,6 +153,7 @@ class _Loader:
         return annotated
 
     def _load_object(self, stored: StoredObject, cls: Any, expected: tuple[type, ...]) -> Any:
+        """Build an instance of ``cls``, unless a deploy has made it another kind of class."""
         if stored.fields is not None:
             layout = None if issubclass(cls, Enum) else find_layout(cls)
             if layout and (classes.is_typed_class(cls) or issubclass(cls, tuple)):
@@ -162,6 +169,11 @@ class _Loader:
         raise ValueRefused(f"{cls.__name__} is not the kind of class that was stored")
 
     def _load_state(self, stored: StoredObject, layout: Layout) -> State:
+        """Match an object's stored fields with the fields that its class has now.
+
+        A new field gets its default. A removed field is an error, unless the class allows extra
+        fields, or Pydantic counted it as ``unset``, because it only had its default.
+        """
         remaining = dict(stored.fields or {})
         unset = []
         class_name = layout.cls.__name__
@@ -203,13 +215,15 @@ class _Loader:
         stored: StoredObject,
         originals: dict[str, object],
     ) -> Any:
+        """Restore one field, and convert it if it was edited or its annotation has changed."""
         value = self.load(item, field.classes)
-        config = layout.pydantic_config
+        config = layout.pydantic_config  # ``None`` unless Pydantic validates the class
         if isinstance(item, Edited):
             if config is None:
                 return self._converter.convert(value, field.annotation)
             if not item.is_renamed or fits(value, field.annotation, pydantic_config=config):
                 return value  # Pydantic validates it with the whole object.
+            # A stored value has moved to a field of another type, which is like a new annotation.
             return _load_pydantic_field(value, field, layout, stored, originals)
         # The value still fits if the annotation is unchanged, or has only been widened to a union.
         if field.checksum in stored.types or field.narrower_checksums & {*stored.types.split()}:
@@ -241,7 +255,8 @@ def _load_pydantic_field(
     config = layout.pydantic_config
     convert = partial(convert_with_pydantic, config=config)
     checksums = set(stored.types.split())
-    if checksums <= {each.checksum for each in layout.fields.values()}:  # None has changed.
+    # If the class still has every stored checksum, no annotation has changed.
+    if checksums <= {each.checksum for each in layout.fields.values()}:
         return convert(value, field.annotation)
     # Some field was stored without a checksum, so this one may have been serialized by Pydantic.
     if len(checksums) < len(stored.fields or ()):
@@ -269,13 +284,15 @@ def _fit_without_validators(value: Any, field: Field, layout: Layout) -> tuple[A
         if fitter.has_skipped_validators:
             raise AmbiguousValue from error
         raise
-    return fitted, fitter.has_skipped_validators or (
-        has_model_input_validator(layout.cls)
-        and not fits(value, annotation, pydantic_config=config)
-    )
+    if fitter.has_skipped_validators:
+        return fitted, True
+    # Converting a single field also bypasses a validator of the whole model's input.
+    has_model_validator = has_model_input_validator(layout.cls)
+    return fitted, has_model_validator and not fits(value, annotation, pydantic_config=config)
 
 
 def _is_custom_type(cls: Any) -> bool:
+    """Return whether Backwave cannot store this class itself, so that Pydantic must do it."""
     is_simple = cls in classes.SCALARS or classes.find_unwrapper(cls)
     return not (is_simple or classes.is_typed_class(cls) or find_layout(cls))
 
@@ -299,12 +316,13 @@ def _validate_changes(
         if name in edited
         if fits(state.fields[name], field.annotation, pydantic_config=layout.pydantic_config)
     }
+    # A value that only has a new name, and fits its field, was validated when it was stored.
     renamed = {name for name in fitting if edited[name].is_renamed}
     class_name = layout.cls.__name__
     try:
         validated = validate_edit(layout, state, [*edited.keys() - renamed, *added])
     except ValueRefused:
-        if renamed != edited.keys():
+        if renamed != edited.keys():  # Not every edit is a mere rename, so the error stands.
             raise
         notes.add(f"{class_name} keeps its stored values, which validation would change or refuse")
         return state  # Each of its values was validated when the object was created.
@@ -320,7 +338,10 @@ def _validate_changes(
 
 
 def _is_more_than_converted(value: Any, validated: Any, layout: Layout, name: str) -> bool:
-    """Return whether a validator has changed a field's input of another type."""
+    """Return whether validation has done more to ``value`` than convert it to the field's type.
+
+    To find out, convert it again without the validators, and compare the results.
+    """
     if layout.pydantic_config is None:
         return False
     try:

@@ -77,10 +77,14 @@ def refuse_parts_that_need_kept_keys(
 def consume_islices_on_replay(calls: Iterable[Any]) -> dict[int, object]:
     """Consume any ``islice`` in a replayed gather's ``calls``, as the first attempt did.
 
-    The next gather then starts at the right item. Returns the other iterators that ``calls`` reads
-    from, by their ``id()``. They are not advanced.
+    A job may gather ``(send.s(row) for row in islice(rows, 100))`` in a loop. Consuming the slice
+    advances ``rows``, so that the next gather starts at the right item.
+
+    Returns the other iterators that ``calls`` reads from, by their ``id()``. They are not advanced,
+    so the caller refuses a later gather that reads from one of them.
     """
     unconsumed = find_source_iterators(calls)
+    # A generator keeps the iterator that it loops over among its local variables.
     for source in getgeneratorlocals(calls).values() if isgenerator(calls) else [calls]:
         if isinstance(source, islice):
             consumed = find_source_iterators(source)
@@ -95,12 +99,14 @@ def consume_islices_on_replay(calls: Iterable[Any]) -> dict[int, object]:
 def find_source_iterators(calls: object, depth: int = 3) -> dict[int, object]:
     """Return the iterators that a generator of calls would read from.
 
-    The keys of the result are their ``id()`` values.
+    This looks inside ``calls`` without advancing it, to a ``depth`` of that many nested iterators.
+    The result includes ``calls`` itself, and its keys are the ``id()`` values.
     """
     if not depth or not isinstance(calls, Iterator):
         return {}
     iterators: dict[int, object] = {id(calls): calls}
     variables = getgeneratorlocals(calls).values() if isgenerator(calls) else ()
+    # Only the garbage collector can tell what a built-in iterator, such as ``islice``, reads.
     for referent in (*variables, *get_referents(calls)):
         # ``zip`` and ``map`` hold their sources in a tuple.
         for source in referent if type(referent) is tuple else [referent]:
@@ -145,11 +151,14 @@ def read_gather_snapshot(checkpoints: AttemptCheckpoints, name: str) -> list[Job
         parts = _SNAPSHOT_DECODER.decode("".join(pieces))
     except DecodeError as error:
         raise UndecodablePayload(f"not the snapshot of a gather: {error}") from error
+    # Many parts have the same times, so each distinct one is decoded once.
     read_time = cache(_decode_value)
     return [part.to_record(read_time) for part in parts]
 
 
 class _StoredId(Struct, gc=False):
+    """A UUID in the form in which the general codec stores it."""
+
     value: UUID = field(name="$uuid")
 
 
