@@ -46,6 +46,7 @@ class JsonField(forms.CharField):
         """Return the value of the JSON, or ``None`` for an empty field."""
         text = super().clean(value)
         try:
+            # Only the error's hint is shown, so the option needs no name.
             parsed = read_json_arguments(text, option="") if text else None
         except InvalidOption as error:
             raise forms.ValidationError(
@@ -93,6 +94,7 @@ class _AllowedValueField(forms.TypedChoiceField):
         return chosen != ("" if initial is None else str(initial))
 
     def to_python(self, value: Any) -> Any:
+        """Return the text of the choice that was posted, as that text or as a member's JSON."""
         if value and value not in self._values:
             with suppress(InvalidOption):
                 parsed = read_json(value, option="")
@@ -195,6 +197,10 @@ def _list_allowed_values(annotation: object, *, takes_enums: bool) -> list[objec
 
 
 def _build_argument_field(job_type: JobType[..., Any], name: str) -> forms.Field:
+    """Return the most specific field for a parameter's type, or else a field for JSON.
+
+    ``X | None`` gets the field of ``X``, except that a checkbox cannot stand for ``None``.
+    """
     types = _list_types(resolve_annotations(job_type).get(name, Any))
     may_be_none = NoneType in types
     others = [each for each in types if each is not NoneType]
@@ -207,10 +213,12 @@ def _build_argument_field(job_type: JobType[..., Any], name: str) -> forms.Field
         "initial": default if has_default else None,
     }
     if name not in job_type.secret:  # A menu or a checkbox would show what was chosen.
+        # Celery's and Django's tasks take no typed values, such as enum members.
         takes_enums = job_type._takes_typed_values  # noqa: SLF001 - not for users
         if allowed := _list_allowed_values(only_type, takes_enums=takes_enums):
             return _AllowedValueField(allowed, **options)
         if only_type is bool and not may_be_none:
+            # Django would refuse a required checkbox that is not ticked.
             return forms.BooleanField(**{**options, "required": False})
     cls = split_generic(only_type)[0]
     if cls is str:
@@ -219,5 +227,6 @@ def _build_argument_field(job_type: JobType[..., Any], name: str) -> forms.Field
         options["help_text"] = _("For example: %(value)s") % {"value": _EXAMPLE_BY_TYPE[cls]}
     if cls in FIELD_CLASS_BY_TYPE:
         return FIELD_CLASS_BY_TYPE[cls](**options)
+    # The default may have secrets or not be JSON, so only the help text shows it, masked.
     options |= {"initial": None, "help_text": _describe_json_parameter(job_type, name)}
     return JsonField(widget=forms.Textarea(attrs={"rows": 3, "cols": 60}), **options)

@@ -97,7 +97,7 @@ def _describe_unused_broker_url(app: Any) -> CheckMessage:
     """
     name = django_setting_name(app, "broker_url")
     hint = None
-    # Without an app of the project, Celery makes one of this name.
+    # If the project has no app, Celery makes one called "default". This hint is not for that one.
     if name != "CELERY_BROKER_URL" and app.main != "default":
         hint = (
             f'Your Celery app does not use the CELERY namespace. Set {name} = "backwave://" '
@@ -257,6 +257,7 @@ def _ignored_task_options(jobs: list[CeleryTaskJobType]) -> Iterator[str]:
 
 def _check_shutdown_timeouts(jobs: list[CeleryTaskJobType]) -> Iterator[CheckMessage]:
     """Report the tasks that may outlast the shutdown of a pool of processes."""
+    # Celery's built-in tasks, such as ``celery.chord_unlock``, are not the project's to change.
     own_jobs = [job for job in jobs if not job.task.name.startswith("celery.")]
     for name, group in get_config().groups.items():
         if not group.uses_processes:
@@ -266,6 +267,7 @@ def _check_shutdown_timeouts(jobs: list[CeleryTaskJobType]) -> Iterator[CheckMes
             for job in own_jobs
             if job.queue in group.queues
         }
+        # Only the longest task is named. Among equals, that is the first by name.
         longest = max(sorted(limits), key=limits.__getitem__, default=None)
         if longest is not None and limits[longest] > group.shutdown_timeout:
             if limits[longest] == timedelta.max:
@@ -296,8 +298,10 @@ def _is_set(app: Any, name: str) -> bool:
 
 
 def _check_redirected_output(app: Any) -> Iterator[CheckMessage]:
+    """Report a project that explicitly asks for redirected output, but has no prefork pool."""
     is_prefork = app.conf.broker_transport_options.get("pool") == "prefork"
-    # W041 names any value but the default.
+    # The warning about ignored settings (W041) covers only values that differ from the default.
+    # This setting is true by default, so a project that sets it to true would hear nothing.
     is_wanted = app.conf.worker_redirect_stdouts is True and _is_set(app, "worker_redirect_stdouts")
     if is_wanted and not is_prefork:
         yield Info(
@@ -325,13 +329,15 @@ def _ignored_broker_tuning(app: Any) -> Iterator[str]:
         yield "result_backend_always_retry"
     declared_queues = app.amqp.Queues(app.conf.task_queues) if app.conf.task_queues else {}
     for name, queue in declared_queues.items():
-        # This argument tells us in which order the project expects its priorities.
+        # ``x-max-priority`` does have an effect: it makes higher priorities start first.
         if arguments := sorted((queue.queue_arguments or {}).keys() - {"x-max-priority"}):
             yield f"queue_arguments of queue {name!r} ({', '.join(arguments)})"
 
 
 def _check_queue_named_default(app: Any) -> Iterator[CheckMessage]:
-    # Celery adds each queue to which it has routed a task, as for the task's declaration.
+    """Report a queue called "default" beside Celery's default queue, because the two merge."""
+    # ``app.amqp.queues`` has more than the declared queues. Celery adds each queue to which it has
+    # routed a task, and each task was routed when its job type was declared.
     if app.conf.task_default_queue != "default" and "default" in app.amqp.queues:
         yield Info(
             f"Celery's default queue, {app.conf.task_default_queue!r}, is called 'default' in "
@@ -342,6 +348,8 @@ def _check_queue_named_default(app: Any) -> Iterator[CheckMessage]:
 
 
 def _check_external_beat_scheduler(app: Any) -> Iterator[CheckMessage]:
+    """Report schedules that still need ``celery beat``, because another scheduler has them."""
+    # Pumps take none of the entries if the project sets ``beat_scheduler``.
     has_custom_scheduler = bool(app.conf.beat_schedule) and not beat.get_beat_entries(app)
     if has_custom_scheduler or apps.is_installed("django_celery_beat"):
         if beat.has_own_scheduler(app):

@@ -31,11 +31,14 @@ def replace_and_link_last_task(task: Any, sig: Any) -> Any:
     The parameter ``sig`` has Celery's name, because a task may pass it by keyword.
     """
     request = task.request
-    if get_running_attempt(request.id) is None or request.is_eager or _gets_last_task(sig):
+    is_run_by_pump = get_running_attempt(request.id) is not None and not request.is_eager
+    if not is_run_by_pump or _celery_adds_last_task(sig):
         return _celery_replace(task, sig)
     last = _get_last_step(sig)
+    # A chain's own callbacks would go to its last step too, so they move with those of the task.
     own_callbacks = sig.options.pop("link", None) if sig.subtask_type == "chain" else None
     callbacks = [*(maybe_list(own_callbacks) or ()), *(maybe_list(request.callbacks) or ())]
+    # If more steps follow the task (``request.chain``), the chord waits for the last of those.
     if isinstance(last, group) and (callbacks or (request.chord and not request.chain)):
         raise UsageError(
             f"the replacement of {task.name} ends in a group, so Celery would give wrong results "
@@ -43,6 +46,7 @@ def replace_and_link_last_task(task: Any, sig: Any) -> Any:
         )
     for callback in callbacks:
         last.link(callback)
+    # Hide the callbacks from Celery, which would link them a second time.
     request_callbacks, request.callbacks = request.callbacks, None
     try:
         return _celery_replace(task, sig)
@@ -50,8 +54,11 @@ def replace_and_link_last_task(task: Any, sig: Any) -> Any:
         request.callbacks = request_callbacks
 
 
-def _gets_last_task(replacement: Any) -> bool:
-    """Return whether Celery adds a task that collects the results of a replacement's last group."""
+def _celery_adds_last_task(replacement: Any) -> bool:
+    """Return whether Celery adds a task that collects the results of a replacement's last group.
+
+    It does so for a group, and for a chain that ends in one, but not for a group nested deeper.
+    """
     if replacement.subtask_type == "chain" and replacement.tasks:
         return isinstance(replacement.tasks[-1], group)
     return isinstance(replacement, group)

@@ -184,7 +184,8 @@ def mark_refused[AlertT](state: AlertState[AlertT], fact: Fact) -> AlertState[Al
 def list_reports_to_try_singly[AlertT](state: AlertState[AlertT]) -> list[Report[AlertT]]:
     """Return the newest reports first and the refused ones last, so that each gets its turn.
 
-    The end of an incident waits until its problems have been delivered.
+    If the outbox keeps being refused as a whole, one report may be to blame, so they are sent one
+    by one in this order. The end of an incident waits until its problems have been delivered.
     """
     untold = {report.fact.incident for report in state.outbox if not report.is_resolved}
     ready = [
@@ -201,7 +202,8 @@ def merge_states[AlertT](
 ) -> AlertState[AlertT]:
     """Return ``state`` with the incidents and the outbox of ``other``.
 
-    An incident that both have is not reported a second time.
+    While the database is down, a process keeps its own state in memory. That is ``other``, which is
+    merged into the stored ``state`` afterwards. An incident that both have is not reported twice.
     """
     incidents = {incident.key: incident for incident in state.incidents}
     reports = [report for report in other.outbox if report.fact.incident not in incidents]
@@ -223,6 +225,7 @@ def _group_by_incident[AlertT](
 def _forget_absent_facts[AlertT](
     incident: Incident[AlertT], present: Collection[Fact], now: datetime
 ) -> Incident[AlertT]:
+    """Note since when each fact has been absent, and drop it after ``QUIET_PERIOD`` (rule 5)."""
     facts = []
     for reported in incident.facts:
         absent_since = None if reported.fact in present else reported.absent_since or now
@@ -234,6 +237,7 @@ def _forget_absent_facts[AlertT](
 def _is_report_due[AlertT](
     incident: Incident[AlertT] | None, problems: Sequence[Problem[AlertT]], now: datetime
 ) -> bool:
+    """Return whether an incident with these problems is to be reported now (rules 3 and 4)."""
     if incident is None or not incident.facts:
         return True
     if not incident.is_severe and any(problem.fact.is_severe for problem in problems):

@@ -49,10 +49,16 @@ class DeclaredObserver(Struct, frozen=True):
     chain: bool | None = None
 
     def ignores(self, event: OutcomeEvent, *, is_owner_closed: bool) -> bool:
-        """Return whether the observer gets no job for an event, because it has caused that."""
+        """Return whether the observer gets no job for an event, to avoid an endless loop.
+
+        This only concerns jobs that the observer has itself enqueued, even indirectly. It is told
+        of those only if ``jobs=`` names their type exactly, and ``chain`` is not false.
+        """
         if not has_caused(self.job_type, event):
             return False
-        if is_owner_closed:  # Closing would also cancel the next job of the chain, without end.
+        # The job was cancelled because its owner is closed. The next job that the observer enqueues
+        # would be cancelled too, which would call the observer again.
+        if is_owner_closed:
             return True
         names_type = not _list_names(event.wire_name).isdisjoint(self.patterns)
         return self.chain is False or not names_type
@@ -296,6 +302,7 @@ def _list_names(wire_name: str) -> set[str]:
 
 
 def _build_job(observer: DeclaredObserver, ended: EndedJob, event: OutcomeEvent) -> NewJob:
+    """Return the observer's job, which inherits the ended job's tags, subject, trace and owner."""
     job_type = observer.job_type
     tags = {name: value for name, value in event.tags.items() if name != RERUN_OF_TAG}
     tags[OBSERVED_JOB_TAG] = str(ended.job_id)
@@ -304,8 +311,10 @@ def _build_job(observer: DeclaredObserver, ended: EndedJob, event: OutcomeEvent)
     job = job_type.options().new_job((event,), {}, include_carried_values=False)
     merged_tags = _merge_observed_tags(job.tags, tags)
     job = replace(job, tags=merged_tags, about=ended.about, trace=ended.trace)
-    if ended.owner is None or job.is_shared:
+    if ended.owner is None or job.is_shared:  # ``is_shared`` means ``owner=NOBODY``.
         return job
+    # An observer runs even if its owner is closed. Only a *marked* one, with its own or the ended
+    # job's ``even_if_closed``, passes that exemption on to the jobs that it enqueues.
     is_marked = job_type.even_if_closed or ended.is_marked
     exemption = Exemption.MARKED if is_marked else Exemption.CLEANUP
     return replace(job, owner=ended.owner, exemption=exemption)

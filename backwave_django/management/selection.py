@@ -112,6 +112,15 @@ def _run_action_on_matching_jobs(
     options: dict[str, Any],
     action_options: dict[str, Any],
 ) -> None:
+    """Run ``action`` on the jobs that match conditions, or only list them in a dry run.
+
+    Some actions have further steps:
+
+    - ``rerun`` leaves the choice of jobs to its plan, and needs ``--number`` to confirm it.
+    - ``delete`` needs ``--number`` too, and may first cancel waiting jobs, which then match too.
+    - ``requeue`` takes the jobs of a line in their original order.
+    - ``run_now`` says afterwards what still keeps the first jobs from starting.
+    """
     conditions, selection = _select_jobs_by_conditions(command, action, raw_conditions, options)
     if action == "delete":
         _print_matching_schedules(command, conditions)
@@ -150,6 +159,7 @@ def _run_action_on_matching_jobs(
     if action == "delete":
         _print_unfinished_job_count(command, conditions)
     elif action in {"requeue", "rerun"} and not counts and _has_scheduled_jobs(conditions):
+        # No finished job matches, but scheduled ones do, so the user probably wants ``run_now``.
         command.stderr.write(results.ADVICE_BY_RUN_ACTION["run_now"])
     raise_unless_all_changed(counts)
 
@@ -172,6 +182,7 @@ def _confirmation_error(count: int) -> CommandError:
 def _plan_and_describe_rerun(
     command: BaseCommand, ids: Iterable[UUID], options: dict[str, Any]
 ) -> list[UUID]:
+    """Print what a rerun repeats, with its warnings, and return the jobs that it takes."""
     plan = plan_rerun(ids)
     step = options["from_step"]
     repeated = "all of a job's work" if step is None else f"step {step!r} and all later ones"
@@ -194,6 +205,7 @@ def _describe_parts(action: str, ids: Iterable[UUID], options: dict[str, Any]) -
 def _select_jobs_by_conditions(
     command: BaseCommand, action: str, raw_conditions: dict[str, str], options: dict[str, Any]
 ) -> tuple[monitor.JobConditions, monitor.MatchingJobs]:
+    """Return the conditions and the jobs that match, and print notes about those left out."""
     if "workflow" in raw_conditions:
         check_workflow_id(str(raw_conditions["workflow"]))
     try:
@@ -305,7 +317,7 @@ def _cancel_before_delete(
         for note in _describe_parts("delete", chain(ended_jobs.ids(), waiting_jobs.ids()), options):
             command.stderr.write(note)
         raise _confirmation_error(count)
-    if not states:
+    if not options["include_waiting"]:
         return conditions
     # The audit log does not get the conditions: they may name a customer whose data is deleted.
     actor = actor_from_options(options)

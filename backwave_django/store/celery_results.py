@@ -117,12 +117,13 @@ def restart_ended_chord(name: str) -> None:
     """Forget the last run of a Celery chord that is sent again. Call this before sending it."""
     using = get_config().database
     ended = CeleryChord.objects.using(using).filter(name=name, expires_at__isnull=False)
+    # A chord has ``expires_at`` once it has ended. Check before locking, which would create it.
     if not ended.exists():
         return
     with transaction():
         if _lock_chord(name).expires_at is not None:
             _query_chord_parts(name).delete()
-            CeleryChord(name=name).save(using=using)
+            CeleryChord(name=name).save(using=using)  # This resets all its counters.
 
 
 def set_chord_size(name: str, size: int) -> None:
@@ -144,7 +145,8 @@ def increment_chord_size(name: str) -> None:
 def add_chord_part(name: str, part: ChordPartResult) -> ChordEnd | None:
     """Record the end of a chord's task, once. Return all tasks' results if it was the last.
 
-    Call this in a transaction. A task that was requeued completes the chord again.
+    Call this in a transaction. A chord is *done* once all its tasks have succeeded. Until then it
+    keeps its parts, so that a failed task can be requeued, and its success ends the chord again.
     """
     chord = _lock_chord(name)
     parts = _query_chord_parts(name)
@@ -165,6 +167,7 @@ def add_chord_part(name: str, part: ChordPartResult) -> ChordEnd | None:
     else:
         return None
     end = None
+    # Tasks may end before the size is known. ``added`` counts those that have joined since.
     if chord.size is not None and chord.ended >= chord.size + chord.added:
         chord.is_done = not parts.filter(has_failed=True).exists()
         ordered = parts.order_by(F("position").asc(nulls_last=True), "id")
@@ -201,6 +204,7 @@ def _lock_chord(name: str) -> CeleryChord:
     chords = CeleryChord.objects.using(using).select_for_update()
     if chord := chords.filter(name=name).first():
         return chord
+    # There is no row to lock yet, so on MySQL, lock its name while the row is created.
     load_database_backend(using).lock_unique_keys(DjangoExecutor(using), [f"chord {name}"])
     return chords.get_or_create(name=name)[0]
 

@@ -105,7 +105,10 @@ class DjangoExecutor(Executor):
             callback()
 
     def last_commit_callback(self) -> Callable[[], object] | None:
-        """Return the last ``on_commit`` callback of the current savepoint, or ``None``."""
+        """Return the last ``on_commit`` callback of the current savepoint, or ``None``.
+
+        An enqueue adds its notifications to that callback, so both must be rolled back together.
+        """
         wrapper = connections[self.using]
         if not wrapper.run_on_commit:
             return None
@@ -121,9 +124,9 @@ class DjangoExecutor(Executor):
 
 @contextmanager
 def _cursor_marking_rollback(wrapper: BaseDatabaseWrapper) -> Iterator[Any]:
-    """Yield a cursor.
+    """Yield a cursor, and make Django roll back after an error that may have ended the transaction.
 
-    After an error that may have ended the transaction, mark that as broken.
+    A caller that catches the error would otherwise go on, unaware that its earlier writes are lost.
     """
     try:
         with wrapper.cursor() as cursor:
@@ -200,10 +203,6 @@ def override_clock(using: str, clock: Callable[[], datetime]) -> Iterator[None]:
         _clock_overrides.update(previous)
 
 
-def _create_store(executor: Executor, settings: StoreSettings, **options: Any) -> DatabaseStore:
-    return DatabaseStore(executor, settings, **options)
-
-
 def default_store(using: str | None = None, *, config: Config | None = None) -> DatabaseStore:
     """Return a store on Django's connection ``using``, by default the jobs' database.
 
@@ -214,7 +213,7 @@ def default_store(using: str | None = None, *, config: Config | None = None) -> 
     executor = DjangoExecutor(using or config.database)
     settings = with_observers(config.store_settings)
     clock = _clock_overrides.get(executor.using)
-    return _create_store(
+    return DatabaseStore(
         executor, settings, hints=config.hints and clock is None, fixed_clock=clock
     )
 
@@ -246,4 +245,4 @@ def open_pump_store(
         pooler=assume_pooler or config.is_behind_pooler,
         is_named_direct=config.direct_database == using,
     )
-    return _create_store(executor, settings, hints=config.hints)
+    return DatabaseStore(executor, settings, hints=config.hints)

@@ -110,7 +110,7 @@ class RunningPump(NamedTuple):
     limit_keys: Mapping[str, object]
 
     def may_need_key(self, wire_name: str, key: str) -> bool:
-        """Return whether the pump's code may have this limit key for a job type."""
+        """Return whether the pump declares this limit key for a job type, itself or by pattern."""
         declared = strings_in_list(self.limit_keys.get(wire_name))
         return any(
             key.startswith(each[:-1]) if is_pattern(each) else key == each for each in declared
@@ -177,9 +177,9 @@ def list_recently_seen_pumps(
 def measure_time_since_leases_expired(session: Session, *, pump_id: UUID) -> timedelta:
     """Return for how long other pumps have been seen since the last of all leases expired.
 
-    This is a lower bound that ignores the current time. It takes the other pumps whose last
-    heartbeat came after that expiry, and measures from the earliest of these heartbeats to the
-    latest.
+    A starting pump uses this as proof that the database was reachable for so long, during which the
+    leases could have been renewed. It takes the other pumps whose last heartbeat came after that
+    expiry, and measures from the earliest of these heartbeats to the latest.
     """
     ((first_at, last_at),) = session.executor.fetch(
         _SELECT_HEARTBEATS_AFTER_LAST_LEASE, {"pump": pump_id}

@@ -28,6 +28,12 @@ LINE_LENGTH_PER_TENFOLD_WAIT: Final = 16
 #: The vertical positions of the labels above a line, and of the boxes below them.
 LABEL_HEIGHT: Final = 12
 TOP_MARGIN: Final = 6
+#: What is added to each line, so that its label does not touch the boxes.
+_LINE_PADDING: Final = 16
+#: The distance from a line up to its label.
+_LABEL_OFFSET: Final = 6
+#: The space that keeps the outline of a box inside the diagram.
+_OUTLINE_MARGIN: Final = 2
 
 
 class TimelineAttempt(Struct, frozen=True):
@@ -42,7 +48,8 @@ class TimelineAttempt(Struct, frozen=True):
 def draw_attempts_timeline(detail: monitor.JobDetail, *, clock: datetime) -> Diagram | None:
     """Return the timeline of a job's last attempts.
 
-    Returns ``None`` if the job has no attempts, or has durable waits.
+    From left to right, each attempt is a line for the time that the job waited, and then a box for
+    the time that it ran. Returns ``None`` if the job has no attempts, or has durable waits.
     """
     segments = list(_iter_attempt_segments(detail, clock))
     if not segments or any(step.is_wait for step in detail.saved.steps):
@@ -54,25 +61,21 @@ def draw_attempts_timeline(detail: monitor.JobDetail, *, clock: datetime) -> Dia
     for segment in segments[-MAX_ATTEMPTS_SHOWN:]:
         waited = monitor.format_duration(segment.waited)
         ran = monitor.format_duration(segment.ran)
-        # The line that stands for the wait must be at least as long as its label.
-        length = (
-            max(
-                len(waited) * CHAR_WIDTH,
-                LINE_LENGTH_PER_TENFOLD_WAIT * log10(1 + segment.waited.total_seconds()),
-            )
-            + 16
-        )
+        label_length = len(waited) * CHAR_WIDTH
+        scaled_length = LINE_LENGTH_PER_TENFOLD_WAIT * log10(1 + segment.waited.total_seconds())
+        length = max(label_length, scaled_length) + _LINE_PADDING
         width = len(ran) * CHAR_WIDTH + BOX_PADDING_WIDTH
         middle = TOP_MARGIN + LABEL_HEIGHT + BOX_HEIGHT / 2
-        lines.append((f"M{x:g} {middle:g}H{x + length:g}", "done"))
-        texts.append((f"{x + length / 2:g}", f"{middle - 6:g}", waited))
+        horizontal_svg_path = f"M{x:g} {middle:g}H{x + length:g}"
+        lines.append((horizontal_svg_path, "done"))
+        texts.append((f"{x + length / 2:g}", f"{middle - _LABEL_OFFSET:g}", waited))
         labels = (STATE_ICONS[segment.state], ran, segment.title)
         kind = segment.state.replace("_", "-")
         boxes.append(make_box((x + length, TOP_MARGIN + LABEL_HEIGHT, width), kind, labels))
         x += length + width
     return Diagram(
-        width=f"{x + 2:g}",
-        height=f"{TOP_MARGIN + LABEL_HEIGHT + BOX_HEIGHT + 2}",
+        width=f"{x + _OUTLINE_MARGIN:g}",
+        height=f"{TOP_MARGIN + LABEL_HEIGHT + BOX_HEIGHT + _OUTLINE_MARGIN}",
         boxes=tuple(boxes),
         lines=tuple(lines),
         texts=tuple(texts),
@@ -81,6 +84,7 @@ def draw_attempts_timeline(detail: monitor.JobDetail, *, clock: datetime) -> Dia
 
 
 def _iter_attempt_segments(detail: monitor.JobDetail, clock: datetime) -> Iterator[TimelineAttempt]:
+    """Yield the attempts that have run, the oldest first, and then the running one, if any."""
     waiting_since = detail.job.created_at
     for attempt in reversed(detail.attempts):
         outcome = attempt.outcome

@@ -31,7 +31,7 @@ class _PartsForm(ActionForm):
     def __init__(self, data: Any, *, target: JobSelection, **kwargs: Any) -> None:
         super().__init__(data, target=target, **kwargs)
         if target.selection is not None:
-            return
+            return  # The parts of matching jobs are not counted, so the general label stays.
         if count := len(target.find_parts(self.action)):
             label = self.get_parts_label(count) % {"count": format_number(count)}
             self.fields["with_parts"].label = label
@@ -133,6 +133,11 @@ class RequeueForm(_PartsForm):
             del self.fields["repeat_succeeded"]
         if not target.gatherers:
             del self.fields["with_gatherers"]
+        self._offer_trial(target)
+        self._offer_starting_points(target)
+
+    def _offer_trial(self, target: JobSelection) -> None:
+        """Offer a trial, if the jobs were chosen by conditions and are more than a trial takes."""
         field = self.fields["number"]
         assert isinstance(field, forms.ChoiceField)
         trial_label = _("%(count)d first, continue if they succeed") % {
@@ -145,12 +150,20 @@ class RequeueForm(_PartsForm):
         field.help_text = _("The first jobs are those with the most common error message.")
         if target.selection is None or target.total <= monitor.TRIAL_REQUEUE_SIZE:
             del self.fields["number"]
+
+    def _offer_starting_points(self, target: JobSelection) -> None:
+        """Keep the fields about earlier work only if the jobs have done such work.
+
+        Starting over needs saved progress, and choosing a step also needs a single job. Only jobs
+        with saved progress are checked for gathered parts and for received events.
+        """
         if not _has_saved_progress(target):
             del self.fields["from_beginning"]
         has_steps = "from_beginning" in self.fields
         is_single_job = target.selection is None and target.total == 1
         names = target.step_names if has_steps and is_single_job else []
         _offer_steps(self, names, default=_("resume where it left off"))
+        # These are the three values of Django's ``NullBooleanSelect``, with clearer labels.
         self.fields["drop_events"].widget.choices = [
             ("unknown", "---------"),
             ("true", _("drop them, and wait again")),
@@ -194,6 +207,7 @@ class RerunForm(ActionForm):
 
 
 def _offer_steps(form: ActionForm, names: list[str], *, default: str) -> None:
+    """Fill ``from_step`` with ``names``, or remove it. ``default`` labels the empty choice."""
     field = form.fields["from_step"]
     assert isinstance(field, forms.ChoiceField)
     field.choices = [("", default), *((name, name) for name in names)]
@@ -202,7 +216,11 @@ def _offer_steps(form: ActionForm, names: list[str], *, default: str) -> None:
 
 
 def _may_skip_succeeded_duplicates(target: JobSelection) -> bool:
-    """Return whether a requeue may skip a job or a dependent because its key has succeeded."""
+    """Return whether to offer "Repeat succeeded", which is only for requeues of many jobs.
+
+    A requeue skips a job if its unique key has since succeeded in another job. The chosen jobs are
+    checked for that. Their dependents are not, so any dependent counts as one that may be skipped.
+    """
     if target.selection is None and target.total == 1:
         return False
     if target.succeeded_duplicate_count:
@@ -245,6 +263,7 @@ class DeleteForm(_PartsForm):
 
     def __init__(self, data: Any, *, target: JobSelection, **kwargs: Any) -> None:
         super().__init__(data, target=target, **kwargs)
+        # Only finished jobs are deleted, and not those that unfinished jobs still need.
         self._expected_count = target.count_in_states(TERMINAL_JOB_STATES) - target.needed_count
         text = _("Type %(number)d to confirm how many jobs will be deleted.")
         self.fields["number"].help_text = text % {"number": self._expected_count}

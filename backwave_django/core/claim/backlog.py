@@ -83,6 +83,7 @@ class LevelBacklog:
         #: The turns that count as owed before this pump's first start; see ``offset_turns``.
         self.owed_at_first = NO_OWED_TURNS
         #: The subqueues that have waited for several keys since their last start, longest first.
+        #: Those keys may never be free at the same time, so claims try to reserve slots for them.
         self.starving: dict[Subqueue, None] = {}
         #: The subqueues with several keys for which a slot is reserved.
         self.reserving: set[Subqueue] = set()
@@ -135,7 +136,12 @@ class LevelBacklog:
         return added
 
     def _is_behind_forgotten(self, head: SubqueueHead) -> bool:
-        """Return whether a subqueue would queue behind forgotten ones, and so need not be kept."""
+        """Return whether a subqueue would queue behind forgotten ones, and so need not be kept.
+
+        That is so if it waits for the same key as they do, and its job comes after their first. The
+        scan that finds them again then finds it too. But it is kept if no other subqueue behind
+        that key has its share and first key, because those would otherwise miss their turns.
+        """
         forgotten = self.forgotten
         key = head.blocked_by
         if not (forgotten and key and key in forgotten.keys and head.first > forgotten.first):
@@ -162,7 +168,11 @@ class LevelBacklog:
         self.remove(head.subqueue)
 
     def are_forgotten_due(self, claim: ClaimContext) -> bool:
-        """Return whether forgotten subqueues may have opened, or were overtaken often enough."""
+        """Return whether it is time to scan for the forgotten subqueues.
+
+        It is if one of their keys may have opened. So that they cannot starve, it also is once the
+        jobs that have started since number half of ``max_subqueues``.
+        """
         forgotten = self.forgotten
         if forgotten is None:
             return False
@@ -206,8 +216,10 @@ class LevelBacklog:
         full_keys = ledger.full_keys(head.subqueue, head.keys)
         if not full_keys:
             return None
-        # While a job has no slot of its kept limit, its other keys do not matter.
-        full_keys = {key: full_keys[key] for key in full_keys if parse_slot_key(key)} or full_keys
+        # A *slot key* counts the jobs that keep a slot of a kept limit until they finish. While a
+        # job cannot get such a slot, its other keys do not matter.
+        full_slot_keys = {key: full_keys[key] for key in full_keys if parse_slot_key(key)}
+        full_keys = full_slot_keys or full_keys
         # If several keys open at the same time, the subqueue stays behind its current one.
         key = max(full_keys, key=lambda key: (full_keys[key].opens_at(), key == head.blocked_by))
         head.waited_for = head.waited_for.union(full_keys)

@@ -101,7 +101,8 @@ class KeyRotation:
 class ShareRotation:
     """The subqueues of one share, ordered by age and by turn.
 
-    ``turn`` is the sequence number of the share's last start.
+    ``turn`` is the sequence number of the share's last start. ``by_turn`` groups the subqueues by
+    their first key, and begins with the key that has waited longest for a turn.
     """
 
     turn: int
@@ -128,13 +129,19 @@ class ShareRotation:
     def next_candidates(
         self, count: int, *, skip: Container[SubqueueHead], with_turns: bool
     ) -> list[SubqueueHead]:
-        """Return the subqueues that may start this share's next ``count`` jobs."""
+        """Return the subqueues that may start this share's next ``count`` jobs.
+
+        These are the oldest ones. If a turn is owed, or may be after one of their starts, those
+        that could get that turn follow, so there may be more than ``count``. ``with_turns`` says
+        that the caller knows of an owed turn.
+        """
         oldest = _first_heads_not_skipped(self.by_age, count, skip=skip)
         if not (with_turns or any(self.owed) or any(map(self.owes_turn_after_start, oldest))):
             return oldest
         keys = list(islice(self.by_turn.values(), count))
-        # This division rounds up.
+        # The jobs are divided evenly among the keys whose turns come next, rounding up.
         heads_per_key = -(-count // len(keys))
+        # A turn may also be owed within the oldest subqueue's key, wherever that is in the order.
         keys.append(self.by_turn[self.by_age[0].round_robin_key])
         in_turn = (
             head
@@ -221,9 +228,12 @@ class TurnOrder:
         share = self.shares[head.subqueue.share]
         oldest = share.by_age[0]
         if head.round_robin_key == oldest.round_robin_key:
+            # The key of the oldest job had this start, so another key may be owed the next. If the
+            # oldest subqueue itself had it, the other subqueues of its key are owed one too.
             owes_turn = share.owes_turn_after_start(oldest)
             share.owed = OwedTurns(other_key=owes_turn, same_key=owes_turn and head is oldest)
         else:
+            # Another key has had its turn. One that is owed within the oldest job's key remains.
             share.owed = share.owed._replace(other_key=False)
         key = share.by_turn[head.round_robin_key]
         share.by_turn.move_to_end(head.round_robin_key)

@@ -25,7 +25,10 @@ _RESERVE: Final = MAX_BATCH_ITEMS
 
 
 class Allowance(NamedTuple):
-    """The most that the claims of one poll may lease, and the job types that they pass over."""
+    """The most that the claims of one poll may lease, and the job types that they pass over.
+
+    ``jobs`` counts the jobs that take a slot: leaders, and jobs without a batch.
+    """
 
     jobs: int
     followers: int = 0
@@ -58,13 +61,19 @@ class FollowerBudget:
             return self._allow_from_reserve(jobs, held=held, sizes=sizes)
         followers = MAX_FOLLOWERS_PER_PUMP - sum(held.values())
         if self._expects_calls:
-            # In a backlog, further jobs would only become followers, which costs a transaction.
+            # Each job may lead a call, so take no more than the calls that fit. If the last claim
+            # has brought only full calls, there is a backlog, so take no more than it did. Further
+            # jobs would be leased only to be turned into followers, which costs a transaction.
             jobs = min(jobs, calls, self._full_calls or jobs)
         return Allowance(jobs, followers)
 
     def _allow_from_reserve(
         self, jobs: int, *, held: Mapping[str, int], sizes: Mapping[str, int]
     ) -> Allowance:
+        """Return the allowance when no full call fits into the budget.
+
+        Only the types whose own reserve has room for a full call may get one.
+        """
         fitting = {
             name: size for name, size in sizes.items() if held.get(name, 0) + size <= _RESERVE
         }
@@ -94,13 +103,19 @@ class FollowerBudget:
         interval: timedelta,
         now: datetime,
     ) -> datetime | None:
-        """Return the earliest time for the next poll, if that would pass over the batches again."""
+        """Return when the pump may poll again, or ``None`` if it need not rest.
+
+        It rests after a claim that passed over the batches and found nothing, unless a full call
+        fits into the budget again.
+        """
         if self._exhausted_at is None or _count_calls_that_fit(held, sizes):
             return None
+        # If the clock was set back, ``_exhausted_at`` may be in the future.
         return min(self._exhausted_at, now) + interval
 
 
 def _is_full(call: LeasedJob, sizes: Mapping[str, int]) -> bool:
+    """Return whether a call has followers, and as many items as its type's batch size."""
     if not call.followers:
         return False
     return sum(job.batch_items or 1 for job in call.jobs) >= sizes[call.wire_name]

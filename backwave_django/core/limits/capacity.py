@@ -59,8 +59,9 @@ class Capacity(Struct):
 
     limit: LimitSpec
     now: datetime
-    #: See ``EffectiveLimit``.
+    #: If ``limit`` overrides strict rates, the one with the longest period.
     overridden: Rate | None = None
+    #: Whether an operator has set the rate, rather than the code.
     is_rate_by_operator: bool = False
     running: int = 0
     #: Under a kept limit, a job keeps its slot until it has finished. For the key that counts those
@@ -90,7 +91,11 @@ class Capacity(Struct):
         return self.sleeping > 0 and self.sleeping >= (self.limit.number or MAX_CONCURRENCY_LIMIT)
 
     def needs_clock(self) -> bool:
-        """Return whether ``evaluate`` will date the bucket, and so needs an up-to-date time."""
+        """Return whether ``evaluate`` will give the bucket a new time, and so needs a fresh clock.
+
+        That happens if the stored times are too far ahead, as after the clock was set back.
+        Otherwise ``now`` will do, and the claim need not ask the database for the time.
+        """
         rate = self.limit.rate
         # The second result says whether the bucket had to be given a new time.
         return isinstance(rate, Rate) and self._adapt_bucket(rate, now=self.now)[1]
@@ -101,10 +106,12 @@ class Capacity(Struct):
         )
 
     def find_rate_with_forgotten_starts(self) -> Rate | None:
-        """Return the stored bucket's rate if it counts more starts than the declared one can.
+        """Return the rate of other pumps if this pump's rate would erase some of their starts.
 
-        A token bucket counts at most its rate's number. After the next start, a pump that still
-        declares the stored rate could use the rest again. Call this before ``evaluate``.
+        Suppose that the bucket has counted 80 starts under another pump's "100 per hour", and this
+        pump declares "10 per hour". Its bucket counts at most 10, so once that is stored, the other
+        pump could use 70 starts again. The claim warns of that. Call this before ``evaluate``,
+        which converts the bucket to this pump's rate.
         """
         rate = self.limit.rate
         bucket = self.bucket
@@ -117,7 +124,11 @@ class Capacity(Struct):
         return stored if used > rate.number else None
 
     def evaluate(self, *, clock: datetime) -> None:
-        """Work out ``free`` from the running jobs, the rate and any hold."""
+        """Work out ``free`` from the running jobs, the rate and any hold.
+
+        ``clock`` is the present, which is after ``now`` if the claim was slow. It is used only to
+        convert the bucket; see ``needs_clock``.
+        """
         number = self.max_running
         rate = self.limit.rate
         if isinstance(rate, Rate):

@@ -172,9 +172,13 @@ class AttemptCheckpoints:
         self._version = version
         self._upcast = upcast
         self._used_step_names: set[str] = set()
+        #: The positions that earlier attempts have left. Saving the same one again is no progress.
         self._initial_positions: dict[str, str] = {}
+        #: The current value of each position that this attempt has read or saved.
         self._positions: dict[str, Checkpoint] = {}
+        #: One entry for each call of ``queue_markers``, which stays until it has been committed.
         self._queued_markers: list[Iterable[Checkpoint]] = []
+        #: The entries that the open transaction has yet to write.
         self._markers_for_transaction: list[Iterable[Checkpoint]] = []
         self._last_step_error: Checkpoint | None = None
         #: The waits that the job may skip by resuming from its own position.
@@ -189,7 +193,8 @@ class AttemptCheckpoints:
         row = self.saved.rows.get(POSITION_CHECKPOINT)
         waiting = self.saved.rows.get(WAITING_CHECKPOINT)
         # If the position was saved before the job's last wait, resuming from it could jump over
-        # that wait. Note the wait's name, so that ``check_no_wait_is_skipped`` can detect this.
+        # that wait. When the position is first read, note the waits at which that run stopped, so
+        # that ``check_no_wait_is_skipped`` can detect this.
         if (
             row
             and waiting
@@ -202,9 +207,10 @@ class AttemptCheckpoints:
         return self.position_and_digest(POSITION_CHECKPOINT)[0]
 
     def position_and_digest(self, name: str) -> tuple[Any, int | None]:
-        """Return the position ``name`` and its checksum of the rows. Either may be ``None``.
+        """Return the position ``name``, and the digest of its source that ``chunks`` saved with it.
 
-        The checksum is dropped if an older version of the job type saved the position.
+        Either may be ``None``. If an older version of the job type saved the position, it is
+        upcast, and the digest is dropped.
         """
         saved = self._get_saved_position(name)
         if not saved.saves:
@@ -312,7 +318,11 @@ class AttemptCheckpoints:
         self._used_step_names.discard(name)
 
     def take(self, key: str) -> StoredCheckpoint | None:
-        """Return the value that an earlier attempt saved under ``key``, or ``None``."""
+        """Return the value that an earlier attempt saved under ``key``, or ``None``.
+
+        Its ``version`` is that of the job type, without the offset that marks typed values in the
+        table. If that is newer than this process's code, the attempt ends.
+        """
         if (saved := self.saved.take(key)) is None:
             return None
         version = to_job_type_version(saved.version)
@@ -393,10 +403,12 @@ class AttemptCheckpoints:
     def commit_queued_step_error(self) -> None:
         """Commit the queued marker rows if they include an exception.
 
-        This does not count as job progress.
+        Call this before the next remembered call. That call may undo the work of the failed one, so
+        a replay must take the same branch even if the process dies. This is not job progress.
         """
         last_error = self._last_step_error
         trailing_error_keys = set(self.trailing_error_keys)
+        # ``queue_step_error`` has queued it as a list of one, which is gone once it is committed.
         if last_error is not None and [last_error] in self._queued_markers:
             self._commit_with_reconnect(last_error.name, self._save_queued_markers)
             # The commit has cleared these keys, but no step has followed their exceptions yet.
@@ -408,7 +420,8 @@ class AttemptCheckpoints:
     ) -> Iterator[None]:
         """Open a transaction for calls of ``save``, or for the ``atomic_step`` of that name.
 
-        The first of these calls also writes the queued marker rows.
+        If ``with_markers`` is true, the first of these calls also writes the queued marker rows.
+        They leave the queue only at the commit. A rollback restores the failure counts in memory.
         """
         previous_counts = self._failure_counts
         markers = self._queued_markers[:] if with_markers else []
@@ -480,6 +493,11 @@ class AttemptCheckpoints:
         )
 
     def _commit_with_reconnect(self, name: str, save: Callable[[], None]) -> None:
+        """Call ``save`` in a transaction, and try again for as long as the store says so.
+
+        A commit may have succeeded although the connection failed. ``name`` is a row that ``save``
+        writes, so if that row exists, nothing is saved again.
+        """
         tries = 0
         marker_count = len(self._queued_markers)
         while True:

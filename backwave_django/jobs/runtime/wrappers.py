@@ -69,6 +69,7 @@ def iter_hidden_parameters(function: object) -> Iterator[tuple[int, inspect.Para
             )
         if not function.__code__.co_flags & inspect.CO_VARARGS:
             return
+        # Without ``functools.wraps``, any function that gets ``*args`` may be the wrapped one.
         calls = [
             item for item in _find_forwarding_calls(function) if wrapped in (None, item.function)
         ]
@@ -76,9 +77,11 @@ def iter_hidden_parameters(function: object) -> Iterator[tuple[int, inspect.Para
         if any(item != calls[0] for item in calls):
             return
         is_hidden |= wrapped is None
+        # If the source shows no such call, assume that the arguments keep their positions.
         function, position = calls[0] if calls else (wrapped, positional_count)
-        # The wrapper adds or drops arguments in front of ``*args``, which shifts the later
-        # positions.
+        # If ``wrapper(x, *args)`` calls ``function(a, b, *args)``, then ``args`` begins at 1 for
+        # the caller, and at 2 for the function. So the offset is -1, and the first visible
+        # position is 1, which leaves out ``a`` and ``b``.
         if position != positional_count:
             first_visible_position = max(first_visible_position, positional_count + offset)
             offset = positional_count + offset - position

@@ -42,6 +42,7 @@ _ENDED_JOBS_LOOKBACK: Final = timedelta(minutes=30)
 _MIN_PERIODS_WITH_ENDED_JOBS: Final = 3
 _BAD_KINDS: Final = sorted(kind.value for kind in (*FAILURE_KINDS, OutcomeKind.RELEASED))
 
+# ``count(failed_at)`` leaves out the jobs that have ended without ever failing.
 _COUNT_JOBS_ENDED_AFTER_FAILURE: Final = Statement(
     " UNION ALL ".join(
         "SELECT wire_name, count(failed_at) AS number FROM (SELECT wire_name, failed_at"  # noqa: S608 - constants
@@ -66,9 +67,13 @@ class FailureStreak(NamedTuple):
 def read_failure_streaks(
     failures: Sequence[FailureGroupSummary], *, clock: datetime
 ) -> dict[str, FailureStreak]:
-    """Return the job types that have an unsilenced failure and no known success after it."""
+    """Return the job types that have an unsilenced failure and no known success after it.
+
+    ``failures`` are summaries of the jobs that have failed. A type is a candidate if one of its
+    failures is unacknowledged, or is recent. Its attempt counts then show whether it has recovered.
+    """
     unacknowledged = {row.wire_name for row in failures if not row.is_acknowledged}
-    # If all the jobs of a failure have expired, only its row is left.
+    # A failure whose jobs have all expired is not in ``failures``, but still has its own row.
     recent_failures = FailureGroup.objects.using(get_config().database).filter(
         last_at__gte=clock - _LOOKBACK
     )
@@ -85,11 +90,14 @@ def read_failure_streaks(
     unrecovered = set(unacknowledged)
     for name, period, successes, errors in rows.order_by("period"):
         if successes:
+            # A success ends the streak. Errors in the same period may have come after it, so they
+            # begin the next streak, which counts once a later period has errors and no success.
             periods_by_type[name] = [period] if errors else []
             unrecovered.discard(name)
         elif errors:
             periods_by_type[name].append(period)
             unrecovered.add(name)
+    # An acknowledgement may no longer silence a failure, so check that for the types that fail now.
     failing_now = [name for name in unrecovered if periods_by_type[name]]
     unsilenced = _find_unsilenced_failures(recent_failures.filter(wire_name__in=failing_now))
     failures_by_type = defaultdict(list)
@@ -144,6 +152,8 @@ def _do_retries_keep_failing(streak: FailureStreak, clock: datetime) -> bool:
     # The attempts of old dead letters do not show how long the other jobs have been failing. So
     # count only the periods after the last dead letter, or those that are recent anyway.
     dead_at = max(filter(None, (row.last_dead_at for row in streak.failures)), default=ALL_TIME)
+    # "Recent" reaches two periods beyond ``_MIN_DURATION``, so that a period old enough to show
+    # that duration is among them.
     since = min(dead_at, clock - _MIN_DURATION - 2 * COUNT_PERIOD)
     # The streak's periods include those in which a pump only released a job. After the last
     # failure, that is an ordinary deploy, so stop there. Repeated releases count as failures.

@@ -188,6 +188,7 @@ def _summarize(
     missing: Iterable[UUID] = (),
     missing_state: JobState = JobState.SUCCEEDED,
 ) -> ProgressSummary:
+    """Summarize jobs, with the state "gone" if there are none. ``missing`` are deleted ones."""
     jobs = [_to_report(row, is_only_job=len(rows) == 1) for row in rows]
     # By default, missing jobs count as done, or each purge would move the bar back.
     jobs += [JobReport(job_id, missing_state, has_started=True) for job_id in missing]
@@ -202,6 +203,7 @@ def _summarize(
 
 
 def _read_visible_jobs(statement: Statement[_JobRow], **parameters: object) -> list[_JobRow]:
+    """Return the rows of ``statement``, without the jobs of other tenants, which tags identify."""
     is_in_tenant = bool(tenant_tags())
     rows = default_store().executor.fetch(statement, parameters | {"with_tags": is_in_tenant})
     if not is_in_tenant:
@@ -226,14 +228,17 @@ def _read_parts(jobs: Sequence[JobReport]) -> dict[UUID, list[JobReport]]:
 
 
 def _to_report(row: _JobRow, *, is_only_job: bool = False) -> JobReport:
+    """Return a job's state with its last progress: that in its lease, or else that in its row."""
     has_succeeded = row.state is JobState.SUCCEEDED
     has_started = row.run > 0 or has_succeeded
     job = row.id, row.state, has_started
-    if has_succeeded and not is_only_job:  # Nobody reads its report, and there may be thousands.
+    # Among several jobs, one that has succeeded simply counts as done, and there may be thousands.
+    if has_succeeded and not is_only_job:
         return JobReport(*job)
     if row.progress_done is not None:
         return JobReport(*job, row.progress_done, row.progress_total, row.progress_message or "")
     if row.progress and (prefix := _PROGRESS_PREFIX_PATTERN.match(row.progress)):
         with suppress(ValueError):  # the row was edited outside Backwave
+            # The match is ``[done, total, "message"``, without the data and the closing bracket.
             return JobReport(*job, *json.loads(prefix[0] + "]"))
     return JobReport(*job)

@@ -59,8 +59,9 @@ class _Member(NamedTuple):
 def join_jobs(leader: LeasedJob, *, started_at: datetime) -> JoinedCall | e.OwnEnd:
     """Decode the jobs of a call, and join their items.
 
-    If any job cannot be decoded or does not belong, the function is not called. That job gets an
-    end of its own, and the others are released, and form a new call.
+    If any job cannot be decoded or does not belong, the function is not called, and this returns
+    the event that ends the call. That job gets an own end in it. The others are released, and form
+    a new call.
     """
     job_type = registry.get(leader.wire_name)
     name = job_type.parameters.ordered[0]
@@ -89,13 +90,14 @@ def join_jobs(leader: LeasedJob, *, started_at: datetime) -> JoinedCall | e.OwnE
 
 
 def decode_lists(leader: LeasedJob) -> list[list[Any]]:
-    """Return new copies of the lists of a call whose jobs have been joined."""
+    """Decode each job's items anew for the context, because the function may have changed them."""
     name = registry.get(leader.wire_name).parameters.ordered[0]
     members = (_decode_member(job, name) for job in leader.jobs)
     return [member.items for member in members if isinstance(member, _Member)]
 
 
 def _decode_member(job: LeasedJob, name: str) -> _Member | UnrunnableJob:
+    """Decode one job, and take out its items. ``name`` is the function's first parameter."""
     resolved = resolve_stored_job(job.wire_name, job.payload, job.payload_version)
     if isinstance(resolved, UnrunnableJob):
         return resolved

@@ -74,6 +74,8 @@ class ProcessLauncher:
 
         The caller must close it. With ``checks_memory``, this may raise ``MemoryIsShort``.
         """
+        # ``starting`` holds the memory lock until the process is ready, and so uses its memory.
+        # ``files`` closes the process's sockets and trace file, unless it becomes ready.
         with ExitStack() as starting, ExitStack() as files:
             if checks_memory and not self._reserve_memory(starting):
                 raise MemoryIsShort
@@ -92,6 +94,10 @@ class ProcessLauncher:
         return None
 
     def _request_process(self, purpose: Purpose, files: ExitStack) -> JobProcess | None:
+        """Make the three files of a ``JobProcess``, and ask the fork server for that process.
+
+        Returns ``None`` if the request was not sent. The far ends of the sockets are closed here.
+        """
         # If ``TMPDIR`` is full, the job has no live log, and no stored log after a crash.
         trace = files.enter_context(TemporaryFile())  # noqa: SIM115 - The stack closes it.
         job_socket, child_job_socket = map(files.enter_context, socket.socketpair())
@@ -102,7 +108,7 @@ class ProcessLauncher:
         return JobProcess(job_socket=job_socket, control=control, trace=trace)
 
     def close(self) -> None:
-        """End the helper process that forks the jobs' processes, and kill those processes."""
+        """End the fork server, and with it the jobs' processes, by closing its socket."""
         with self._lock:
             self._is_closed = True
             if self._request_socket is not None:

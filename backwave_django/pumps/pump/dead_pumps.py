@@ -116,14 +116,16 @@ def recover_jobs_of_dead_process(
 
 
 def _exited_deliberately(pumps: Collection[UUID], *, using: str, now: datetime) -> bool:
-    """Return whether the pumps exited deliberately.
+    """Return whether a dead process seems to have been ended in order to stop its jobs.
 
-    They did if all their jobs were cancelled or had timed out.
+    A job on a process's main thread, for example, ends that process when it times out. That is no
+    fault of the pumps. It is assumed if they had jobs, and all were cancelled or had timed out.
     """
     timeouts = registry.timeouts()
     jobs = list_jobs_leased_by(pumps, using=using)
     group_timeouts = {name: group.timeout for name, group in get_config().groups.items()}
     for wire_name, job_timeout_seconds, began_at, is_cancelled, group in jobs:
+        # A job's own timeout comes first, then that of its type, and then that of its group.
         if job_timeout_seconds is None:
             timeout = timeouts.get(wire_name, group_timeouts.get(group))
         else:

@@ -26,7 +26,13 @@ from backwave_django.store.sql.connecting import warn_once_of_library_api_change
 
 
 class AsyncAttemptConnections:
-    """The Django connections of one async attempt, which move with it from thread to thread."""
+    """The Django connections of one async attempt, which move with it from thread to thread.
+
+    A thread calls ``attach_to_thread`` before it runs a synchronous call of the attempt, and
+    ``try_detach_from_thread`` afterwards. In between, our hook in Django passes each new wrapper of
+    that thread to ``thread_connections.lend``. If the hook could not be installed, no wrapper is
+    tracked, so the attempt keeps its thread, and ``end`` closes all of that thread's connections.
+    """
 
     def __init__(self, pump_connections: AttemptConnections) -> None:
         self._pump_connections = pump_connections
@@ -128,8 +134,10 @@ class _AsyncBorrowedConnection(BorrowedConnection):
         """Return whether a transaction or cursor is open, so the raw connection must be kept."""
         wrapper = self.wrapper
         session = self.guard.session
-        if wrapper.in_atomic_block or wrapper.connection is None:
-            return wrapper.in_atomic_block
+        if wrapper.in_atomic_block:
+            return True
+        if wrapper.connection is None:
+            return False
         # Keep a connection that we have not lent, one in a manual transaction, and one with a
         # server-side cursor.
         if session is None or not wrapper.autocommit or self._cursors:
@@ -142,6 +150,7 @@ class _AsyncBorrowedConnection(BorrowedConnection):
         super().end()
 
     def _chunked_cursor(self) -> Any:
+        """Open a cursor for ``QuerySet.iterator()``, and track it until it is garbage collected."""
         cursor = self._open_cursor()
         self._cursors.add(cursor)
         return cursor

@@ -57,7 +57,7 @@ class _PolicyChooser:
         self._may_reset = may_reset
 
     def choose(self, raw: Any, wrapper: BaseDatabaseWrapper) -> ReusePolicy:
-        """Make our settings if that is safe, and return how to reuse the connection.
+        """Apply our settings if that is safe, and return how to reuse the connection.
 
         Raises ``psycopg.Error`` if it breaks.
         """
@@ -65,7 +65,7 @@ class _PolicyChooser:
             is_direct = self.settings.apply(raw)
         if raw.closed:
             raise psycopg.OperationalError(raw.pgconn.error_message.decode(errors="replace"))
-        if is_direct is None:
+        if is_direct is None:  # Applying the settings has failed.
             return ReusePolicy(obstacle=Obstacle.UNCLEAN)
         choose = partial(
             choose_reuse,
@@ -88,6 +88,7 @@ class _PolicyChooser:
         )
 
     def _build_reset(self, raw: Any, wrapper: BaseDatabaseWrapper, endpoint: Endpoint) -> bytes:
+        """Return the SQL that resets a session, and then restores the settings that it needs."""
         if not endpoint.is_pooler:
             return build_reset(raw, restore=self.settings.build_statement(raw))
         # A pooler applies its client's startup parameters with SET, which a reset would undo.
@@ -185,7 +186,11 @@ class DjangoPoolSessionSource:
     def _examine(
         self, raw: Any, wrapper: BaseDatabaseWrapper, parameters: Parameters
     ) -> ServerSession | None:
-        """Return the session of a connection, or ``None`` if that has become unusable."""
+        """Return the session of a connection, or ``None`` if that has become unusable.
+
+        Code outside attempts shares Django's pool, so a connection that it has used is reset first.
+        Any other gets a health check, unless no attempt has used it yet (``idle_since`` is unset).
+        """
         if raw not in self._policies:
             self._policies[raw] = self._chooser.choose(raw, wrapper)
         session = PostgresSession(raw, wrapper, parameters, self._policies[raw])
@@ -209,6 +214,10 @@ class DjangoPoolSessionSource:
 
 
 def _repeat_djangos_setup(wrapper: BaseDatabaseWrapper, raw: Any) -> None:
+    """Set a connection up again, because Django's pool does so only once, and a reset undoes it.
+
+    If Django no longer has the private method for that, the connection is closed instead.
+    """
     raw.autocommit = True
     if configure := getattr(wrapper, "_configure_connection", None):
         configure(raw)

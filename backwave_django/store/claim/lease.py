@@ -35,7 +35,11 @@ def lease_step_by_step(
     limit: int,
     now: datetime,
 ) -> dict[Subqueue, list[LeasedJob]]:
-    """Lease the first jobs of subqueues; see ``ClaimTables.lease``."""
+    """Lease the first due jobs of each subqueue in ``counts``, and return them by subqueue.
+
+    Each gives at most its count, until there are ``limit`` jobs in all. Jobs that another
+    transaction has locked are skipped. This implements ``ClaimTables.lease``.
+    """
     executor = session.executor
     common_parameters = claimable_parameters(session, request, now=now)
     locked: dict[UUID, Subqueue] = {}
@@ -149,6 +153,7 @@ def lease_locked_jobs(
         }
         for job in jobs
     ]
+    # Both statements take their parameters from these rows. "most" and "once" are for the first.
     session.update_jobs_in_groups(_MARK_JOB_LEASED, lease_rows)
     session.executor.execute_many(_INSERT_LEASE, lease_rows)
     return jobs

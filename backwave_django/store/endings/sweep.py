@@ -93,6 +93,7 @@ def find_settle_rows_of_ended_parents(
     ``last_row_id`` is the highest ID in the queue.
     """
     scan = session.get_state(_SettleScanPosition)
+    # While ``new_after`` is 0, all rows count as new, so there are no old ones.
     old = _rescan_old_settle_rows(session, scan, limit=limit) if scan.new_after else []
     new: list[int] = []
     for _end, ended in _iter_settle_queue_pages(session, after=scan.new_after, until=_MAX_ROW_ID):
@@ -102,7 +103,10 @@ def find_settle_rows_of_ended_parents(
     # The next sweep reads two kinds of rows again. One is the newest page, because rows with lower
     # IDs than the last may still be committed. The other is the rows found now, because settling
     # them may fail.
-    scan.new_after = max(min([last_row_id - SWEEP_BATCH, *(row - 1 for row in new)]), 0)
+    new_after = last_row_id - SWEEP_BATCH
+    if new:
+        new_after = min(new_after, min(new) - 1)
+    scan.new_after = max(new_after, 0)
     return old + new
 
 
@@ -127,7 +131,8 @@ def _iter_settle_queue_pages(
 ) -> Iterator[tuple[int, list[int]]]:
     """Yield the pages of the settle queue.
 
-    Each item has the page's last ID (0 for the final page), and the rows of its ended parents.
+    Each item has the ID after which to continue, and the IDs of the rows whose parents have ended.
+    After the final page, the former is 0, so that the next scan starts from the beginning.
     """
     while True:
         page = session.executor.fetch(SELECT_SETTLE_QUEUE_PAGE, {"after": after, "until": until})
@@ -140,7 +145,7 @@ def _iter_settle_queue_pages(
 def update_children_of_queued_parents(
     session: Session, row_ids: list[int], *, limit: int, now: datetime
 ) -> int:
-    """Settle the parents in these rows of the settle queue, and return how many rows are done."""
+    """Lock these rows, settle the parents in up to ``limit`` of them, and return that number."""
     rows = session.executor.fetch(TRY_LOCK_SETTLE_ROWS, {"found": row_ids})[:limit]
     if rows:
         # A parent that cannot be settled now goes back into the queue as a new row.

@@ -199,10 +199,15 @@ def resolve_unique_keys(
 def _deduplicate_and_insert(
     session: Session, jobs: Sequence[NewJob], awaited: set[UUID], *, clock: datetime, last_try: bool
 ) -> UniqueKeyResolution:
+    """Insert those of the keyed ``jobs`` that get their keys, and say what became of the others.
+
+    ``awaited`` has the parents of the batch's jobs, which must not be replaced.
+    """
     database = session.database
     executor = session.executor
 
-    # 1. Read the holders, and lock those that are about to lose their keys.
+    # 1. Read the holders, and lock those that are about to lose their keys. ``locked`` has the
+    # stored jobs that may be replaced. Only MySQL locks keys themselves, as in ``locked_keys``.
     replacing = sorted_unique_keys(job for job in jobs if job.if_duplicate is IfDuplicate.REPLACE)
     locked_keys = database.lock_unique_key_holders(executor, replacing, started=False)
     fallbacks = [replace(job, unique_key=key) for job in jobs for key in list_fallback_keys(job)]
@@ -225,9 +230,12 @@ def _deduplicate_and_insert(
     predecessors = _take_keys_of_stopping_jobs(session, plan, live=live, stopping=stopping)
     superseded = Ending.cancellation(Cause.SUPERSEDED)
     finish_jobs(session, dict.fromkeys(sorted(locked & plan.replaced), superseded), now=clock)
+    # The other replaced jobs belong to this batch, and are inserted as already cancelled.
     replaced = plan.replaced - locked
 
-    # 3. Insert. A job is a duplicate after all if another transaction has used its key since.
+    # 3. Insert. A job is a duplicate after all if another transaction has used its key since step
+    # 1. ``late`` maps such a job to that holder. An unfinished holder makes the insert skip our
+    # job. One that has already ended does not, so our job is deleted again.
     late: dict[UUID, Holder] = {}
     if plan.to_insert:
         database.lock_unique_keys(executor, plan.winners.keys() - live.keys() - locked_keys)
@@ -282,6 +290,7 @@ def _plan_batch(
             _check_holder(job, met)
         new = job
         # If the key is free, or a stopping job gives it up, only an ended job can still block it.
+        # Under ``reject``, any end blocks the key, so a stopping job does not give it up.
         if holder is None or (holder.id == stopping.get(key) and policy is not IfDuplicate.REJECT):
             holder = ended.get((key, policy))
         elif policy is IfDuplicate.REPLACE and holder.is_replaceable and holder.id not in protected:
@@ -295,6 +304,7 @@ def _plan_batch(
             plan.to_insert.append(new)
         else:
             plan.duplicates[job.id] = holder
+            # The duplicate's children will wait for the holder instead, so that must stay too.
             if job.id in protected:
                 protected.add(holder.id)
     return plan
@@ -395,6 +405,7 @@ def _read_ended_jobs_blocking_keys(
             if state is JobState.SUCCEEDED:
                 policies.append(IfDuplicate.ALLOW_AFTER_FAILURE)
             for policy in policies:
+                # Holders compare by their IDs, of which the newest is the highest.
                 blockers[key, policy] = max(blockers.get((key, policy), holder), holder)
     reject_after_failure_keys = sorted_unique_keys(
         job for job in jobs if job.if_duplicate is IfDuplicate.REJECT_AFTER_FAILURE

@@ -97,13 +97,15 @@ SELECT EXISTS (SELECT 1 FROM {{leases}} l WHERE l.expires_at <= COALESCE({{insta
 class PendingSweepsCache(Struct):
     """The cached result of the last query for pending work.
 
-    Each sweep may use it once.
+    Each sweep may use it once, because its own work outdates the result. ``unused`` has the sweeps
+    that have not used it yet.
     """
 
     pending: PendingSweeps | None = None
     at: datetime | None = None
     unused: set[Sweep] = field(default_factory=set)
-    #: The first check is complete, because a short-lived pump may make no other.
+    #: This starts at its maximum, so that the first check looks for orphans. A short-lived pump may
+    #: make no other.
     checks_without_orphans: int = _MAX_CHECKS_WITHOUT_ORPHANS
 
     def take_if_fresh(self, sweep: Sweep, *, now: datetime) -> PendingSweeps | None:
@@ -134,6 +136,7 @@ def query_pending_sweeps(
     if not finds_orphans:
         cache.checks_without_orphans += 1
     elif not pending.orphaned:
+        # Only a search that finds none resets the count, so an overdue one repeats until then.
         cache.checks_without_orphans = 0
     cache.pending = pending
     cache.at = now or pending.clock

@@ -89,6 +89,7 @@ def lock_by_ids_sql(
     """
     if table == "job" and not extra_condition:
         # For the ID alone, MySQL scans a small table, and waits for rows that are not in the list.
+        # This condition is always true, but makes the query need a column other than the ID.
         extra_condition = "AND t.run >= 0"
     return (
         f"SELECT t.id{columns} FROM {{{table}}} t{{index:PRIMARY}}"  # noqa: S608 - constants

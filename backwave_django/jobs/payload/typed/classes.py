@@ -132,15 +132,21 @@ class ClassFinder:
         return _find_annotated_classes(function) if function else ()
 
     def name(self, cls: Any, expected: tuple[type, ...]) -> list[Any]:
-        """Return a class's path, followed by its type parameters. Raises ``ValueRefused``."""
+        """Return a class's path, followed by its type parameters.
+
+        ``Page[Item]`` becomes ``["shop:Page", ["shop:Item"]]``. Each path is looked up at once, and
+        this raises ``ValueRefused`` if a worker would not find the same class again.
+        """
         origin, parameters = split_generic(NoneType if cls is None else cls)
         path = get_path(origin)
         if self._find_once(path, expected) is not origin:
             raise _build_unknown_class_error(path)
         try:
             return [path, *(self.name(parameter, expected) for parameter in parameters)]
-        except ValueRefused:  # A parameter such as a Literal has no path.
-            # Pydantic 2.11 parametrizes a model anew in each thread, so compare the parts.
+        except ValueRefused:
+            # A parameter such as a Literal has no path. But Pydantic makes a class of the whole
+            # ``Page[...]``, which may be found by its own path. Pydantic 2.11 makes that class anew
+            # in each thread, so compare its parts and not its identity.
             if split_generic(self._find_once(get_path(cls), expected)) == (origin, parameters):
                 return [get_path(cls)]
             problem = f"a worker could not find the type parameters of {origin.__name__}"
@@ -272,6 +278,7 @@ def _build_unknown_class_error(path: str) -> ValueRefused:
             f"a worker could not import the class {dotted}",
             "define it under that name at the top level of a module in an installed app",
         )
+    # The class is outside the packages that may be imported, so suggest allowing its package.
     package = dotted.split(".")[0]
     modules = ", ".join(f'"{name}"' for name in (*get_config().value_modules, package))
     return ValueRefused(
