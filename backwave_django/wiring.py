@@ -122,7 +122,7 @@ def _prepare_backwave_migrations(
 
 
 def _adjust_unmigrated_mysql_tables(*, using: str, **_: object) -> None:
-    """Apply migration 0031's table changes if the tables were made without migrations."""
+    """On MySQL, adjust the tables as migration 0031 does, if they were made without migrations."""
     if MigrationLoader.migrations_module("backwave")[0] is None:
         fit_unmigrated(connections[using])
 

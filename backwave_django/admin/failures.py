@@ -46,8 +46,10 @@ lazy from backwave_django.monitor.jobs.gatherers import is_part_failure, read_fa
 MAX_SHOWN: Final = 50
 #: The maximum number of characters that the page shows of a message.
 _MAX_MESSAGE_CHARS: Final = 400
-#: The height of the highest bar, as the template draws them.
+#: The sizes of the bars in pixels. The template draws each bar 4 wide, which leaves a gap of 1.
 _MAX_BAR_HEIGHT: Final = 24
+_MIN_BAR_HEIGHT: Final = 2
+_BAR_SPACING: Final = 5
 
 
 class HourlyFailureBar(Struct, frozen=True):
@@ -136,7 +138,7 @@ class FailureGroupAdmin(SinglePageListAdmin, ListOnlyAdmin, RowActionsAdmin):
     audit_target_kind = "failure"
 
     def get_list_context(self, request: HttpRequest, *, clock: datetime) -> dict[str, Any]:
-        """Return the template context: the failures with the most jobs, grouped by exception."""
+        """Return the template context: the largest failures by exception, acknowledged last."""
         all_failures = monitor.read_failure_groups(now=clock)
         rows = sorted(all_failures, key=lambda row: row.is_acknowledged)[:MAX_SHOWN]
         trials = monitor.read_trial_requeues(rows)
@@ -310,14 +312,14 @@ def _permitted_bulk_actions(
 
     ``row`` is the ``failure`` itself, or one of its error messages.
     """
-    job_counts = {"run_now": row.retrying, "requeue": row.dead, "cancel": row.retrying}
+    affected_by_action = {"run_now": row.retrying, "requeue": row.dead, "cancel": row.retrying}
     # A requeue skips the steps of a workflow that was cancelled or restarted.
     if failure.has_only_stopped_steps:
-        del job_counts["requeue"]
+        del affected_by_action["requeue"]
     actions = {action.name: action for action in JOB_ACTIONS}
     return [
         actions[name]
-        for name, count in job_counts.items()
+        for name, count in affected_by_action.items()
         if count and has_perm(request, "view_job") and has_perm(request, actions[name].permission)
     ]
 
@@ -344,8 +346,7 @@ def _build_hourly_bars(hours: Sequence[int]) -> list[HourlyFailureBar]:
     bars = []
     for age, number in enumerate(hours):
         if number:
-            height = max(2, round(_MAX_BAR_HEIGHT * number / maximum))
-            bars.append(
-                HourlyFailureBar((len(hours) - 1 - age) * 5, _MAX_BAR_HEIGHT - height, height)
-            )
+            height = max(_MIN_BAR_HEIGHT, round(_MAX_BAR_HEIGHT * number / maximum))
+            left = (len(hours) - 1 - age) * _BAR_SPACING
+            bars.append(HourlyFailureBar(x=left, y=_MAX_BAR_HEIGHT - height, height=height))
     return bars

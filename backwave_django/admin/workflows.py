@@ -157,7 +157,7 @@ def _make_action_handler(
             if response.jobs:
                 texts.append(success_text(len(response.jobs)) % {"count": len(response.jobs)})
                 texts += [f"{capfirst(response.detail)}."] if response.detail else []
-            elif response.result.changed:  # Only a cancellation can do without changing a job.
+            elif response.result.changed:  # Only a cancellation succeeds without changing a job.
                 texts.append(_("Cancelled the workflow. Requeues now skip its jobs."))
             texts += describe_parts_and_events([response])
             return ActionMessage(" ".join(texts), key=str(response.restarted_as or ""))
@@ -191,6 +191,7 @@ def _warn_of_outside_dependents(workflow: monitor.WorkflowDetail) -> Iterator[st
 
 
 def _describe_refusal(action: str, workflow: monitor.WorkflowDetail) -> str:
+    """Return why a "retry" or "restart" would be refused, or an empty string."""
     refusal = find_refusal_to_start(action, workflow.record.id)
     return refusal and _("This workflow cannot run: %(why)s.") % {"why": refusal}
 
@@ -353,7 +354,7 @@ class WorkflowAdmin(RowActionsAdmin):
             "detail": target,
             "record": record,
             "status": monitor.workflow_status_label(
-                # Parts that go on keep the cancellation from being over.
+                # For a cancelled workflow, ``FAILING`` gives the label "being cancelled".
                 WorkflowStatus.FAILING if target.is_being_cancelled else target.status,
                 record,
             ),
@@ -407,6 +408,7 @@ class WorkflowAdmin(RowActionsAdmin):
     @admin.display(description=gettext_lazy("parts of"))
     def part_of(self, workflow: Workflow) -> str:
         """Return the job that has gathered the workflow's jobs, and what that job is about."""
+        # ``WorkflowChangeList`` sets ``gatherer_links`` and ``counts`` on each row of its page.
         return getattr(workflow, "gatherer_links", "") or cells.EMPTY_CELL
 
     @admin.display(description=gettext_lazy("status"))

@@ -33,7 +33,7 @@ def jobs_connection() -> BaseDatabaseWrapper:
 def is_autocommit_off() -> bool:
     """Return whether autocommit is off outside ``atomic()``.
 
-    Opens no database connection.
+    The caller's writes are then uncommitted, as inside ``atomic()``. This opens no connection.
     """
     using = get_config().database
     for connection in connections.all(initialized_only=True):
@@ -45,7 +45,7 @@ def is_autocommit_off() -> bool:
 def is_table_missing(name: str) -> bool:
     """Return whether the table ``name`` is missing.
 
-    Always false inside a transaction.
+    Inside ``atomic()``, this does not ask the database, and returns false.
     """
     connection = jobs_connection()
     return not (connection.in_atomic_block or name in connection.introspection.table_names())
@@ -59,7 +59,8 @@ def is_test_harness_active() -> bool:
 def call_outside_event_loop[T](call: Callable[[], T]) -> T:
     """Return ``call()``, run on this thread, or on another if this one runs an event loop.
 
-    If the call takes a connection from Django's pool, it returns it.
+    Django refuses queries on a thread with a running loop. If the call takes a connection from
+    Django's pool, that connection is given back afterwards.
     """
     if is_event_loop_running():
         return _call_on_new_thread(call)
@@ -87,6 +88,7 @@ def call_with_reconnect[T](call: Callable[[], T]) -> T:
             may_wait = ctx is not None and timedelta(0) < ctx.lease_left < timedelta.max
             in_transaction = jobs_connection().in_atomic_block or is_autocommit_off()
             is_permanent = not (in_transaction or is_transient(error))
+            # If the project has not been migrated yet, replace the error by one that says so.
             if is_permanent and call_outside_event_loop(
                 lambda: is_table_missing("backwave_celeryvalue")
             ):
@@ -95,6 +97,7 @@ def call_with_reconnect[T](call: Callable[[], T]) -> T:
             # that may not wait gets one more try.
             if in_transaction or is_permanent or (has_tried and not may_wait):
                 raise
+        # The next try opens a new connection. The first retry is immediate, and later ones pause.
         call_outside_event_loop(lambda: jobs_connection().close())
         if has_tried and ctx is not None:
             ctx.wait(_RETRY_SECONDS)
@@ -102,19 +105,22 @@ def call_with_reconnect[T](call: Callable[[], T]) -> T:
 
 
 def call_outside_transaction[T](call: Callable[[], T]) -> T:
-    """Run ``call`` outside the caller's transaction.
+    """Run ``call`` on another connection if a transaction is open, so that it commits at once.
 
-    On SQLite and in a test ``Harness``, it runs inside the transaction instead.
+    This is for writes that others must see before the caller commits, such as a task's progress.
+    On SQLite, which allows only one writer, and in a test ``Harness``, the call runs inside the
+    transaction instead.
     """
-    is_possible = not (
+    allows_second_writer = not (
         is_test_harness_active() or backend_for_alias(get_config().database).has_one_writer
     )
-    is_inside = jobs_connection().in_atomic_block or is_autocommit_off()
-    if not (is_possible and is_inside):
+    in_transaction = jobs_connection().in_atomic_block or is_autocommit_off()
+    if not (allows_second_writer and in_transaction):
         return call_outside_event_loop(call)
     second = _get_second_connection()
     if second is None:
-        return _call_on_new_thread(call)
+        return _call_on_new_thread(call)  # Each thread has its own Django connections.
+    # Make the alias point to the second connection for the duration of the call.
     first = jobs_connection()
     connections[second.alias] = second
     try:
@@ -126,8 +132,8 @@ def call_outside_transaction[T](call: Callable[[], T]) -> T:
 def _get_second_connection() -> BaseDatabaseWrapper | None:
     """Return the running attempt's second connection to the jobs' database, if it may have one.
 
-    The end of an attempt releases all connections of its thread. Nothing would close one that is
-    created on any other thread.
+    It is created on first use, and released with the others when the attempt ends. That works only
+    on the attempt's own thread. Anywhere else, nothing would close it, so the result is ``None``.
     """
     if current() is None or is_event_loop_running():
         return None

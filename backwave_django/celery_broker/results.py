@@ -37,7 +37,8 @@ from backwave_django.store.store import DatabaseStore
 
 #: How much virtual time a harness lets pass for a ``get()`` without a timeout.
 _DEFAULT_VIRTUAL_WAIT: Final = timedelta(days=1)
-#: How long a transaction may keep asking for the state of a task that it has published.
+#: A transaction may ask for the state of a task that it has published. But if it exceeds both
+#: this time and this number of polls, it is taken to be waiting for the task.
 _POLLING_SECONDS: Final = 5.0
 _MAX_PENDING_POLLS: Final = 10
 #: A task stores a larger result itself, so that it does not delay the pump.
@@ -73,7 +74,11 @@ def patch_result_backend(backend: Any) -> None:
 
 
 class _UncommittedTasks:
-    """The Celery tasks sent in the open transaction, kept as an ``on_commit`` callback."""
+    """The Celery tasks that the open transaction has sent.
+
+    No pump sees them before the commit, so a wait for one of them would never end. This object is
+    registered as an ``on_commit`` callback only so that Django drops it when the transaction ends.
+    """
 
     def __init__(self) -> None:
         #: When the state of each task was asked for.
@@ -123,7 +128,9 @@ def _mark_result_now_or_after_hooks(
 ) -> Any:
     """Call one of a backend's ``mark_as_*`` methods.
 
-    The call is postponed if a task hook has a transaction open.
+    If a hook has a transaction open, the call is postponed until all hooks have run, because a
+    later hook may roll that transaction back. Outside Celery's tracer, no hooks follow, and
+    ``postponed_backend_calls`` is ``None``.
     """
     call = partial(original, task_id, *args, **kwargs)
     attempt = get_running_attempt(task_id)
@@ -133,7 +140,8 @@ def _mark_result_now_or_after_hooks(
         or not (attempt.is_in_hook_transaction or is_autocommit_off())
     ):
         return call()
-    return attempt.postponed_backend_calls.append(call)
+    attempt.postponed_backend_calls.append(call)
+    return None
 
 
 def _mark_as_done_with_follow_ups(
@@ -143,6 +151,7 @@ def _mark_as_done_with_follow_ups(
     call = partial(original, task_id, *args, **kwargs)
     attempt = get_running_attempt(task_id)
     if attempt is None or not attempt.has_returned or attempt.sent_retry is not None:
+        # This is not the final success of the running task, so it needs no special treatment.
         call()
     elif attempt.has_next_steps:
         attempt.commit_result_and_messages(call)
@@ -158,6 +167,7 @@ def _mark_as_done_with_follow_ups(
 def _mark_as_failure_and_note_it(
     original: Callable[..., Any], task_id: str, *args: Any, **kwargs: Any
 ) -> None:
+    """Store a task's failure, and note that in its attempt, so that it is not reported twice."""
     original(task_id, *args, **kwargs)
     if (attempt := get_running_attempt(task_id)) is not None:
         attempt.has_reported_failure = True
@@ -176,7 +186,11 @@ def _has_success_hooks(request: Any) -> bool:
 
 
 def try_defer_result_to_pump(name: str, value: bytes, *, keep_for: timedelta | None) -> bool:
-    """Queue a Celery result for the pump to store. Return false if the caller must store it."""
+    """Queue a Celery result for the pump to store. Return false if the caller must store it.
+
+    Only a small result is queued, and only if nothing in the running attempt will read it. The
+    attempt's ``log`` is needed only for the ID of its lease.
+    """
     log = current_log.get(None)
     writes = current_deferred_writes.get()
     if (
@@ -213,12 +227,14 @@ def _store_state_and_report_progress(
     attempt.stored_result = result
     if state in states.READY_STATES | {states.RETRY}:
         return call()
+    # Any other state is progress, unless Celery stores it before calling the task's function.
     if attempt.has_begun:
         meta = result if isinstance(result, dict) else {}
         done = _to_int_or_none(meta.get("current", meta.get("done")))
         total = _to_int_or_none(meta.get("total"))
         attempt.ctx.progress(done or 0, total, meta.get("description") or state)
-    # The task's own transaction may have locked the row of another backend, such as django-db.
+    # Only our own backend commits the state at once. With another, such as django-db, the task's
+    # transaction may have locked the result's row, and a second connection would wait for it.
     return call_outside_transaction(call) if getattr(backend, "is_backwave", False) else call()
 
 
@@ -234,7 +250,11 @@ def _wait_for_result(
 ) -> Any:
     """Wait for a Celery result.
 
-    A test ``Harness`` runs jobs first. Raises an error if the result can never arrive.
+    If the result is not ready, three situations could make Celery's own wait last forever:
+
+    - In a test ``Harness``, no pump runs. So this runs the jobs first, and times out by itself.
+    - The open transaction has sent tasks, which no pump sees yet. This raises an error.
+    - The open transaction reads from a snapshot, which lacks later results. This logs a warning.
     """
     # Only a test ``Harness`` has this function, which runs jobs while virtual time passes.
     advance = ports.get_ports().advance

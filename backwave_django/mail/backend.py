@@ -83,6 +83,9 @@ class EmailBackend(BaseEmailBackend):
         queue: str | None = None,
         **others: object,
     ) -> None:
+        # Django's mail functions pass options for the real backend, such as ``password``,
+        # and use ``None`` for those that are unset. A job would lose them, so they are refused. The
+        # error omits the value, which may be a secret.
         for name, value in others.items():
             if value is not None and not name.startswith("_"):
                 hint = "jobs do not store it: set it for the backend that sends the mail"
@@ -102,6 +105,7 @@ class EmailBackend(BaseEmailBackend):
             (serialize_message(message), getattr(message, "backwave_about", None))
             for message in addressed
         ]
+        # Check the messages against the real backend now, so that the caller gets the error.
         delivery_backend = None
         with suppress(Exception):  # Only the pumps may have the settings that it needs.
             delivery_backend = get_delivery_backend(self.using)
@@ -132,6 +136,7 @@ class EmailBackend(BaseEmailBackend):
                 self._enqueue(fields, about=about)
 
     def _enqueue(self, fields: dict[str, Any], *, about: Any) -> None:
+        """Enqueue the job for one message. The ``send_mail`` docstring explains its arguments."""
         encoded = encode(fields, where="the mail", limit=2 * MAX_MAIL_BYTES)
         enqueue = send_mail.options(queue=self.queue, about=about).enqueue
         if len(encoded) <= _PART_CHARS:
@@ -181,7 +186,9 @@ def get_delivery_backend(using: str | None) -> BaseEmailBackend:
     if hasattr(settings, "MAILERS"):
         backend = mail.mailers[using or "default"]
         if using is None and isinstance(backend, EmailBackend) and backend.using:
-            backend = mail.mailers[backend.using]  # The job is older than the setting.
+            # The job was enqueued before ``MAILERS`` was set up, so it has no alias. The default
+            # mailer is ours, and says which alias delivers.
+            backend = mail.mailers[backend.using]
     else:
         backend = mail.get_connection(get_config().mail.backend)
     if isinstance(backend, EmailBackend):

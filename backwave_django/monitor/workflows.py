@@ -77,7 +77,11 @@ def read_workflow(workflow_id: UUID) -> WorkflowRecord | None:
 
 
 def _get_time_of_cancellation(workflow: Workflow | WorkflowRecord) -> datetime | None:
-    # A restart also sets the ``cancelled_at`` of a row.
+    """Return when a workflow was cancelled, or ``None`` if it was not.
+
+    A restart also sets the ``cancelled_at`` of a row, so a restarted row counts as cancelled only
+    with ``was_cancelled``. A ``WorkflowRecord`` already has the corrected value.
+    """
     if isinstance(workflow, Workflow) and workflow.restarted_as and not workflow.was_cancelled:
         return None
     return workflow.cancelled_at
@@ -118,8 +122,8 @@ def build_workflow_status_condition(status: WorkflowStatus) -> Q:
     """
 
     def has_job(states: Iterable[JobState]) -> Q:
-        # With EXISTS, or a plain column, a planner may read all jobs in these states instead of
-        # the jobs of the workflow.
+        # This means EXISTS. But with that, a planner may read all jobs in these states instead of
+        # the jobs of the workflow. ``Lower`` changes no value, and only hides the states' indexes.
         jobs = Job.objects.filter(workflow=OuterRef("pk")).alias(name=Lower("state"))
         first = jobs.filter(name__in=sorted(map(str, states))).values("workflow")[:1]
         return Q(IsNull(Subquery(first), rhs=False))
@@ -219,6 +223,8 @@ def read_workflow_detail(workflow_id: UUID) -> WorkflowDetail | None:
     audit_log = OperatorAction.objects.using(get_config().database).filter(
         target_kind="workflow", target=str(workflow_id)
     )
+    # These jobs were cancelled because of a parent. One that no longer has a failed parent is
+    # stranded.
     dependents = Job.objects.filter(workflow=workflow_id, cause=Cause.PARENT.value)
     if JobState.CANCELLED not in record.counts:
         dependents = dependents.none()
@@ -256,7 +262,7 @@ def read_workflow_job_states(workflow_id: UUID) -> dict[UUID, JobState]:
 
 def read_cancelled_step_names(record: WorkflowRecord, *, count: int) -> list[str]:
     """Return the names of a workflow's first cancelled jobs that a retry would run."""
-    # With the plain column, a planner may read all cancelled jobs instead.
+    # ``Lower`` hides the states' indexes, by which a planner might read all cancelled jobs.
     jobs = Job.objects.using(get_config().database).alias(state_name=Lower("state"))
     cancelled = jobs.filter(workflow=record.id, state_name=JobState.CANCELLED.value)
     if record.cancelled_at is not None:
@@ -286,10 +292,11 @@ def read_workflow_members(
     """
     jobs = Job.objects.using(get_config().database).filter(workflow=record.id)
     if state is not None:
-        # With the plain column, a planner may read all jobs in this state instead.
+        # ``Lower`` hides the states' indexes, by which a planner might read all jobs in this state.
         jobs = jobs.alias(state_name=Lower("state")).filter(state_name=state.value)
     urgency = Case(
         When(state__in=sorted(map(str, FAILED_STATES)), then=0),
+        # A scheduled job has a fingerprint if it has failed before, and so waits for a retry.
         When(state=JobState.SCHEDULED.value, fingerprint__isnull=False, then=1),
         When(state=JobState.LEASED.value, then=2),
         default=3,
@@ -333,11 +340,12 @@ def read_last_errors(jobs: Iterable[Job], *, messages: bool) -> dict[UUID, tuple
 
 
 def _without_failed_parents(jobs: QuerySet[Job]) -> QuerySet[Job]:
+    """Keep the jobs none of whose ``on_success`` parents has ended without success."""
     not_failed = Job.objects.filter(pk=OuterRef("parent_id")).exclude(state__in=REQUEUEABLE_STATES)
     required_edges = Dependency.objects.filter(
         child_id=OuterRef("pk"), mode=EdgeMode.ON_SUCCESS.value
     )
-    # The double negation also counts a parent that has been deleted as failed.
+    # Asking for the lack of a parent that has not failed also counts a deleted parent as failed.
     has_failed_parent = Exists(required_edges.filter(~Exists(not_failed)))
     return jobs.filter(~has_failed_parent)
 

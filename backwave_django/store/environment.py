@@ -113,6 +113,7 @@ def check_environment(session: Session, name: str | None, *, remember: bool = Fa
 
 
 def _is_refused_under_debug(session: Session, name: str | None) -> bool:
+    """Return whether ``DEBUG`` is on, but the last pump of this unnamed database had it off."""
     if not settings.DEBUG or _read_owner(session, name) is not None:
         return False
     pumps = session.executor.fetch(_SELECT_LAST_PUMP_BEFORE_ADOPTION, {"all": ALL_QUEUES})
@@ -125,13 +126,14 @@ def _get_pump_setting(settings_json: str | None, key: str) -> str | None:
 
 
 def _read_owner(session: Session, name: str | None) -> str | None:
+    """Return the stored environment, or else another one that is being rolled out here."""
     return read_stored_environment(session, name) or _read_environment_of_rollout(session, name)
 
 
 def _check_name(session: Session, name: str | None, *, remember: bool) -> bool:
     """Do the work of ``check_environment``, except for its guard against ``DEBUG``."""
     owner = read_stored_environment(session, name)
-    is_pending = owner is None and name is not None
+    is_pending = owner is None and name is not None  # Our name has yet to be stored.
     owner = owner or _read_environment_of_rollout(session, name)
     if owner is None and is_pending and remember and not count_unnamed_pumps(session):
         session.executor.execute(_INSERT_ENVIRONMENT, {"name": name})
@@ -161,7 +163,7 @@ def adopt_from_other_environment(
 ) -> str | None:
     """Take the database over from another environment, if any, and return that one's name.
 
-    The name is empty if only ``DEBUG`` tells that the database is another environment's.
+    The result is an empty string if the database had no name, and was only refused under ``DEBUG``.
 
     A copy is paused. Raises ``ConfigurationError`` while a pump counts as running, unless this only
     removes the name of the real database, which stops no pump. A copy gets no heartbeats, so its
@@ -178,6 +180,7 @@ def adopt_from_other_environment(
         if not list_running_pumps(session, now=now):
             session.executor.execute(_MARK_PUMPS_STOPPED, {"now": now})
         session.executor.execute(_DELETE_ENVIRONMENT, {})
+        # The database has no name now, so this stores ours, as the start of a pump would.
         _check_name(session, name, remember=True)
         audit.add_entry(
             "adopt" if is_copy else "rename_environment",
@@ -189,7 +192,11 @@ def adopt_from_other_environment(
 
 
 def is_adopted(session: Session, name: str | None) -> bool:
-    """Return whether the database is known to belong to ``name``, and not just to lack a name."""
+    """Return whether the database is known to belong to ``name``.
+
+    If ``name`` is ``None``, the lack of a stored name proves nothing. The audit log must then show
+    that an operator has adopted the database.
+    """
     if read_stored_environment(session, name) != name:
         return False
     return name is not None or bool(session.executor.fetch(_SELECT_ADOPTION, {"all": ALL_QUEUES}))
@@ -215,8 +222,9 @@ def count_unnamed_pumps(session: Session) -> int:
 def _read_environment_of_rollout(session: Session, name: str | None) -> str | None:
     """Return another environment whose pumps were running here, but had not stored its name yet.
 
-    A process without a name is part of that rollout, unless all heartbeats have ended, as they do
-    in a copy.
+    "Running" is judged as of the last heartbeat, because in a copy, all heartbeats are old.
+    If pumps are still running now, this is the live database. A process without a name is then
+    taken for an old process of that environment, and gets ``None``, so that it may run.
     """
     pumps = session.executor.fetch(_SELECT_UNSTOPPED_PUMPS, {})
     names = {pump.environment for pump in pumps if pump.is_running(at=pump.last_seen_at)}

@@ -21,7 +21,11 @@ from backwave_django.jobs.runtime.context import JobContext, current, set_curren
 
 
 class _RunOnceCallback:
-    """A callback that runs once, although ``captureOnCommitCallbacks`` may call it too."""
+    """A callback that runs once, although ``captureOnCommitCallbacks`` may call it too.
+
+    It runs later than in a worker, so it remembers in which job and what kind of step it was
+    registered. To a test that captures it, it has the attributes of the function that it wraps.
+    """
 
     def __init__(self, function: Callable[[], object]) -> None:
         self.function = function
@@ -48,6 +52,10 @@ class _RunOnceCallback:
 
 @bind_callback.register
 def _bind_run_once_callback(callback: _RunOnceCallback, open_context: OpenContext) -> Callback:
+    """Give a callback the context of an ``owned_by`` block.
+
+    This wraps only the inner function, because the emulator finds its callbacks by their class.
+    """
     callback.function = bind_callback(callback.function, open_context)
     return callback
 
@@ -86,7 +94,7 @@ class OnCommitEmulator:
     def run(self) -> Iterator[CallbackError]:
         """Run the pending ``on_commit`` callbacks.
 
-        Yield their exceptions, unless ``robust``.
+        Yield their exceptions, except for callbacks that were registered with ``robust=True``.
         """
         for wrapper in filter(_is_only_in_testcase_transaction, self._connections):
             # Django has removed those of savepoints that were rolled back. Callbacks may add more.
@@ -104,14 +112,22 @@ class OnCommitEmulator:
     def wrap_pending_outside_steps(
         self, open_context: Callable[[], AbstractContextManager[object]]
     ) -> None:
-        """Make the pending callbacks run in a context, except those of remembered calls."""
+        """Make the pending callbacks run in a context, except those of remembered calls.
+
+        The harness calls this when a job reaches a wait. The context warns of effects that a replay
+        would repeat. A replay skips remembered calls, so their callbacks need no such check.
+        """
         for wrapper in self._connections:
             for _savepoints, callback, _is_robust in wrapper.run_on_commit:
                 if isinstance(callback, _RunOnceCallback) and not callback.is_from_step:
                     callback.open_context = open_context
 
     def count_pre_harness_callbacks(self) -> int:
-        """Count the project's ``on_commit`` callbacks from before the ``Harness`` was opened."""
+        """Count the project's ``on_commit`` callbacks from before the ``Harness`` was opened.
+
+        The harness does not run those, which may explain why it finds no job. The store's own
+        callbacks, such as its wake-up notifications, are left out.
+        """
         return sum(
             not isinstance(callback, _RunOnceCallback)
             and not str(getattr(callback, "__module__", "")).startswith("backwave_django.store.")
@@ -155,6 +171,7 @@ def _register_run_once_callback(
     func: Any,
     robust: bool = False,  # noqa: FBT001, FBT002 - Django's signature
 ) -> None:
+    # Anything that is not callable is passed on as it is, so that Django raises its usual error.
     on_commit(_RunOnceCallback(func) if callable(func) else func, robust)
 
 

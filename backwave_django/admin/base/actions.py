@@ -437,7 +437,8 @@ class RowActionsAdmin(ReadOnlyAdmin):
         """
         message = run()
         key = message.key if row is None else str(row.pk)
-        # The row is locked by now, so an earlier action has committed and is in the log.
+        # The check comes after ``run``, which has locked the row. So any earlier action on that row
+        # has committed by now, and is in the log.
         changes = filter_changes(target_kind=self.audit_target_kind, target=key).filter(pk__gt=seen)
         # The entries with this time and actor are those that ``run`` has just written.
         for entry in changes.exclude(at=now, actor_name=actor.name):

@@ -80,7 +80,9 @@ def _select_all_matching(
 ) -> JobSelection:
     """Return the jobs that the list shows and the action applies to.
 
-    Conditions such as an age are as of the time when the action was chosen, which the form carries.
+    This runs twice. For the confirmation page, it counts the matching jobs, and puts their IDs and
+    the time into hidden fields. When that page is submitted, it takes only the ``confirmed`` IDs
+    that still match, and evaluates conditions such as an age as of that earlier time.
     """
     as_of = now
     if text := request.POST.get(AS_OF_FIELD):
@@ -93,14 +95,19 @@ def _select_all_matching(
     }
     confirmed = _decode_ids(request.POST[COUNTED_FIELD]) if COUNTED_FIELD in request.POST else None
     move_progress = MoveProgress(request) if action == "move" else None
+    # Leave out the jobs that the action would not change. Otherwise, a user who repeats it would
+    # get the same first jobs each time. For a move, the page guesses these jobs from the user's
+    # previous move. That guess must not apply to a confirmed move, which may have other values.
     if action == "run_now":
         options["without"] = run_now_skips(now=now)
     elif move_progress and move_progress.values and confirmed is None:
         options["without"] = move_skips(**move_progress.values)
     matching = monitor.MatchingJobs(conditions, **options)
+    # Before the requeue of a failure, the page warns if its jobs have different error messages.
     reads_messages = (
         action == "requeue" and "fingerprint" in filters and can_view_sensitive_data(request)
     )
+    # One job more than the maximum is read, to find out whether more match.
     most = selection.MAX_JOBS_PER_ACTION
     with statement_timeout():
         found = matching.count_jobs(
@@ -140,7 +147,10 @@ def _select_all_matching(
 def _apply_name_search(
     rows: QuerySet[Job], request: HttpRequest, conditions: monitor.JobConditions
 ) -> tuple[QuerySet[Job], dict[str, str]]:
-    """Return the rows that the search box names, and all filters including the search."""
+    """Filter ``rows`` by the term in the search box, unless ``conditions`` already do that.
+
+    Also returns the text of each filter by its name, including the search.
+    """
     # For users who may search arguments, the conditions already include the search term.
     if conditions.named is None and (term := get_search_term(request).strip()):
         return rows.filter(search_term_condition(term)), {

@@ -115,10 +115,12 @@ def _merge(
     calls: list[OpenCall] = []
     newest: dict[CallGroup, OpenCall] = {}
     for job in jobs:
+        # A size of 1 keeps the job out of any call, as when its owner is closed.
         size = 1
         if job.batch_key and job.wire_name in sizes and not job.is_owner_closed:
             size = call_size(job, sizes[job.wire_name])
-        # A list that is longer than today's size was enqueued before a deploy. It stays whole.
+        # A job that fills a call runs alone. Its list may even exceed the size, if a deploy has
+        # lowered that since the enqueue. The list is not split.
         items = job.batch_items or 1
         if items >= size:
             calls.append(OpenCall(job, [], 0, 0))
@@ -136,7 +138,8 @@ def _merge(
 def _share_out(followers: int, calls: Iterable[OpenCall]) -> list[OpenCall]:
     """Divide an allowance of ``followers`` among calls, and return those that get any.
 
-    Earlier calls are served first. Each call's ``items_left`` is lowered to what it gets.
+    Earlier calls are served first. Each call's ``items_left`` is lowered to what it gets. A job
+    counts as at least one item, so that also limits the number of jobs that can join the call.
     """
     unfilled = []
     for call in calls:

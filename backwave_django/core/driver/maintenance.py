@@ -104,7 +104,9 @@ class ScheduleWatcher:
     ) -> Iterator[StoreCommand]:
         """Yield the reads that follow a page of due schedules.
 
-        These are the next page, and a check for edited schedules.
+        After a full page, the next one is read. All pages keep the ``until`` of the first, so that
+        the paging ends even if more schedules become due. A check for edited schedules follows if
+        one is due, unless all schedules were saved at run time, which that check does not read.
         """
         self.is_paging = result.full
         if result.full:
@@ -122,7 +124,9 @@ class ScheduleWatcher:
     ) -> Iterator[StoreCommand]:
         """Advance the paged check for edited schedules.
 
-        If this page had any (``has_found``), yield the read of the next page.
+        Each check reads one more page, and starts over after the last one. The next check
+        usually waits for the next ``MAINTENANCE_INTERVAL``. But if this page has led to any
+        decision (``has_found``), this yields the read of the next page at once.
         """
         self._edit_check_command = replace(
             self._edit_check_command, after=result.schedules[-1].name if result.full else ""
@@ -148,10 +152,13 @@ class HeartbeatScheduler:
         # Leases that were renewed by the old clock may have expired, so the heartbeat is repeated.
         self._max_clock_lead = config.lease_duration / 4
         self._sent_at = now
+        #: Whether the next heartbeat is a repetition because of ``_max_clock_lead``.
         self._repeated = False
         # A healthy pump hears from the store once in each interval. After a silence longer than
         # ``_max_silence``, it cannot know whether other pumps were able to renew their leases.
-        # A slow answer is no such silence, or frequent heartbeats would put off sweeps for ever.
+        # The limit is two intervals, or the longest wait for one answer if that is longer. Without
+        # the latter, each slow answer to a frequent heartbeat would put off the sweeps again. It is
+        # capped at the time in which a lease may expire, but stays somewhat above one interval.
         max_wait = max_database_wait(config.lease_duration)
         usual_silence = max(self._interval * 2, max_wait)
         lease_slack = config.lease_duration - config.heartbeat_interval
@@ -162,11 +169,14 @@ class HeartbeatScheduler:
         self._max_backoff = min(MAX_BACKOFF, config.heartbeat_interval / 2)
         self._first_backoff = min(config.poll_interval, self._max_backoff)
         self._backoff = self._first_backoff
+        #: Since when the store has answered without an error or a long silence.
         self._in_contact_since: datetime | None = None
         self._last_response_at: datetime | None = None
         self._outage_ended_at: datetime | None = None
         self._started_at = now
+        #: Whether a heartbeat has succeeded since the last error or long silence.
         self._has_renewed_leases = False
+        #: Whether a hint has come since the last heartbeat was sent, and so needs a new one.
         self._needs_another_heartbeat = False
         self.retry_at: datetime | None = None
         self.next_heartbeat_at = now
@@ -202,7 +212,11 @@ class HeartbeatScheduler:
         self._last_response_at = now
 
     def record_peer_contact_since(self, since: datetime, *, now: datetime) -> None:
-        """Record that other pumps have been in contact with the store from ``since`` until now."""
+        """Record that other pumps have been in contact with the store from ``since`` until now.
+
+        A new pump learns this when it registers. It shows that there has been no outage in that
+        time, so ``can_expire_leases`` need not wait as long.
+        """
         self._in_contact_since = min(since, self._in_contact_since or now)
         self._last_response_at = now
 
@@ -387,21 +401,24 @@ class MaintenanceBackoff:
 class MaintenanceQueue:
     """A pump's queue of due sweeps, purges and schedule checks. Each round trip carries one.
 
-    A command that leaves work undone goes to the end of the queue, so no other command starves.
+    A command waits in one of three places:
+
+    - ``_due``, if it can be sent next.
+    - ``_repeated``, if it has left work undone. It then goes to the end of ``_due``, so that no
+      other command starves.
+    - ``_postponed``, if its kind has failed and is backing off.
     """
 
     def __init__(self, *, config: DriverConfig, now: datetime) -> None:
         self._every = config.maintenance_interval
         self._purges = config.purges
         self._due: deque[StoreCommand] = deque()
-        #: The commands that have left work undone, and wait for ``requeue_deferred_commands``.
         self._repeated: deque[StoreCommand] = deque()
         self.due_at = now
         self._purge_at = now + PURGE_INTERVAL
         self._schedules = ScheduleWatcher(known=config.job_versions)
         self.early_sweeps = EarlySweeps(now=now)
         self.failing = MaintenanceBackoff(every=self._every)
-        #: The commands that wait for the end of a backoff.
         self._postponed: list[StoreCommand] = []
         #: Whether the pump has yet to send some of the maintenance that was due at its start. Even
         #: a pump that runs only one job sends all of that before it exits.
@@ -418,6 +435,7 @@ class MaintenanceQueue:
     def queue_due_commands(self, *, now: datetime) -> None:
         """Queue the sweeps, purges and schedule checks that have become due."""
         self._now = now
+        # Those whose backoff is not over yet end up in ``_postponed`` again.
         if self._postponed:
             postponed, self._postponed = self._postponed, []
             for command in postponed:
@@ -503,14 +521,18 @@ class MaintenanceQueue:
         return self._schedules.is_paging
 
     def is_stuck_on(self, sweeps: list[StoreCommand]) -> bool:
-        """Return whether one of ``sweeps``, or the read of further due schedules, keeps failing."""
+        """Return whether one of ``sweeps``, or the read of further due schedules, keeps failing.
+
+        The driver asks this for a pump that stops when idle, which would wait for them forever.
+        """
         reads = [self._schedules.load] if self._schedules.is_paging else []
         return any(map(self.failing.keeps_failing, (*sweeps, *reads)))
 
     def take(self, *, can_expire_leases: bool) -> tuple[StoreCommand, ...]:
         """Return the next maintenance command, if there is one.
 
-        ``ExpireLeases`` is skipped unless ``can_expire_leases`` is true.
+        Unless ``can_expire_leases`` is true, ``ExpireLeases`` is dropped. The next round of
+        maintenance queues it again.
         """
         while self._due:
             command = self._due.popleft()

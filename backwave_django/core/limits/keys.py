@@ -87,6 +87,7 @@ def apply_limit_change(before: LimitSpec, change: LimitChange) -> LimitSpec:
             raise InvalidOption("strict", strict, "applies only to a rate: set a rate too")
         return LimitSpec(number, new_rate)
     rate = Rate.parse(str(new_rate), strict=is_strict(before.rate) if strict is None else strict)
+    # A rate's text can say that it is strict. ``strict=False`` contradicts only a new rate.
     if strict is False and rate.strict and "rate" in change:
         raise InvalidOption("strict", strict, f'contradicts the rate "{rate}"')
     return LimitSpec(number, replace(rate, strict=False) if strict is False else rate)
@@ -150,6 +151,7 @@ class DeclaredLimits(Struct, frozen=True):
 
 def resolve_limit(key: str, *, chosen: LimitTable, declared: LimitTable) -> EffectiveLimit:
     """Return the limit that applies to ``key``, from the operators' and the declared limits."""
+    # A slot key counts the holders of a kept limit. It has that limit's number, but no rate.
     if (kept_key := parse_slot_key(key)) is not None:
         if not declared.is_kept(kept_key):
             return EffectiveLimit(UNLIMITED, None, None)

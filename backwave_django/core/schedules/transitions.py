@@ -132,13 +132,15 @@ def apply_runtime_save(
     """Apply a save at run time to a schedule, and return the new row and the result.
 
     The row is ``None`` if it is unchanged. The result has a ``detail`` if a new schedule will never
-    run.
+    run. ``is_job_owner_inherited`` means that the caller has not named ``spec.job_owner``, but got
+    it from its context. Such a save must not give an existing schedule to another job owner.
     """
     result = ownership_check_result(row, spec.name, owner=owner)
     if result.result is ActionResult.REFUSED:
         return None, result
     if row is not None and is_job_owner_inherited and spec.job_owner != row.spec.job_owner:
         return None, replace(result, result=ActionResult.CONFLICT)
+    # A save without a job owner keeps the stored one, and its ``even_if_closed``.
     if row is not None and spec.job_owner is None:
         is_marked = spec.even_if_closed or row.spec.even_if_closed
         spec = replace(spec, job_owner=row.spec.job_owner, even_if_closed=is_marked)
@@ -175,7 +177,11 @@ def find_renamed_schedules(
     changed: Mapping[str, ScheduleRow],
     aliases: Mapping[str, Sequence[str]] | None,
 ) -> dict[str, str]:
-    """Map the old name of each schedule that ``sync_declared_schedules`` renames to its new one."""
+    """Map the old name of each schedule that ``sync_declared_schedules`` renames to its new one.
+
+    ``rows`` and ``changed`` are that function's input and output. A schedule counts as renamed if
+    its name was missing or retired before, and one of its earlier names has just been retired.
+    """
     return {
         old: name
         for name in changed
@@ -361,13 +367,18 @@ def to_audit_values(row: ScheduleRow | None) -> Mapping[str, object]:
 def _apply_new_spec(row: ScheduleRow, spec: ScheduleSpec, *, now: datetime) -> ScheduleRow:
     """Return the schedule's row with the new ``spec``.
 
-    If the rule has changed, the schedule restarts from ``now``, and skips a run that is due. New
-    dates that leave the next run where it is do not count as such a change. If ``start_at`` passed
-    moments ago, the schedule still runs for that time, and the due run does not count as skipped.
+    There are three cases:
+
+    - The rule is the same, or has new dates that leave the next run where it is. The plan stays.
+    - The rule has changed. The schedule restarts from ``now``, and skips a run that is due.
+    - The rule has changed, and its ``start_at`` passed moments ago, as with ``timezone.now()``. If
+      that start is new or has not had its run, the schedule restarts from just before it. So it
+      still runs for that time, and nothing counts as skipped.
     """
     updated = replace(row, spec=spec)
     has_new_start = row.spec.rule.start_at != spec.rule.start_at
     awaits_start = row.next_at == row.spec.rule.start_at
+    # ``initial_cursor`` returns a time before ``now`` only in the third case.
     cursor = initial_cursor(spec.rule, now=now) if has_new_start or awaits_start else now
     if row.spec.rule == spec.rule or _new_dates_keep_next_run(row, spec, cursor=cursor):
         return updated
@@ -379,6 +390,10 @@ def _apply_new_spec(row: ScheduleRow, spec: ScheduleSpec, *, now: datetime) -> S
 
 
 def _new_dates_keep_next_run(row: ScheduleRow, spec: ScheduleSpec, *, cursor: datetime) -> bool:
+    """Return whether only ``start_at`` or ``end_at`` differ, and the next run stays the same.
+
+    This plans from the stored cursor at the latest, so that it also finds a run that is due.
+    """
     if row.cursor is None or row.spec.rule.without_dates() != spec.rule.without_dates():
         return False
     replanned = replan_from_now(replace(row, spec=spec), now=min(row.cursor, cursor))
@@ -386,7 +401,11 @@ def _new_dates_keep_next_run(row: ScheduleRow, spec: ScheduleSpec, *, cursor: da
 
 
 def _compute_shape(spec: ScheduleSpec) -> str:
-    """Return a schedule's *shape*: a hash of its call that ignores the arguments' values."""
+    """Return a schedule's *shape*: a hash of its call that ignores the arguments' values.
+
+    Code may save very many schedules at run time. To check them, it is enough to read one of each
+    shape. The hash is cut to the 16 characters of its column.
+    """
     call = json.loads(spec.payload)
     arguments = len(call.get("args", ())), sorted(call.get("kwargs", ()))
     # These are the classes of the typed values, such as dataclasses and enums, in the payload.

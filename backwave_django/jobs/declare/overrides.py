@@ -85,6 +85,7 @@ class JobOptionOverrides:
 
 
 def _parse_override_entry(pattern: str, entry: Mapping[str, object]) -> dict[str, Any]:
+    """Validate an entry as the decorator would, and return its values as in a ``Declaration``."""
     try:
         if unknown := entry.keys() - SETTINGS_PARSERS_BY_OPTION.keys():
             option = unknown.pop()
@@ -113,4 +114,5 @@ def _merge_overrides(declared: Declaration, overrides: Mapping[str, Any]) -> Dec
         # The settings have turned ``at_most_once`` off, so the empty ``retry_on`` that it implied
         # goes too, and all exceptions are retried again.
         merged = replace(merged, retry_on=None)
+    # A memory limit works only in a process of its own, so it goes if the settings turn that off.
     return merged if merged.needs_own_process else replace(merged, memory_limit=None)

@@ -94,7 +94,7 @@ class JobContext:
         throttle: Callable[[], Throttle | None] = lambda: None,
     ) -> None:
         self._job = job
-        self._is_stored = stored
+        self._is_stored = stored  # False if the function was called directly, without a job row.
         self._signals = signals
         self._open_services = services
         self._container: svcs.Container | None = None
@@ -104,7 +104,7 @@ class JobContext:
         self._open_checkpoints = checkpoints
         self._spend = spend
         self._open_throttle = throttle
-        self._throttles: list[Throttle | None] = []
+        self._throttles: list[Throttle | None] = []  # Only the first counts; see ``get_throttle``.
         self._log = current_job_log.get()
         self._added_tags: dict[str, TagValue] = {}
         self._output: object = None
@@ -729,6 +729,7 @@ class JobContext:
         return set()
 
     def _has_read_state(self, job_id: UUID) -> bool:
+        """Tell a handle whether ``state_of`` has read its job. If so, ``output`` won't raise."""
         return job_id in self._ids_with_read_state
 
     async def aoutput_of(self, job: Ancestor) -> Any:
@@ -827,7 +828,8 @@ def _get_track_arguments(rows: object) -> Mapping[str, Any]:
 def _get_call_site(task_id: int = 0) -> tuple[int, ...]:
     """Return ``task_id`` and the line numbers of the current stack.
 
-    Together, they identify where a call is made.
+    Together, they identify where a remembered call is made. After a call has raised, the sites of
+    the later calls show whether the job has handled that error, or only gone on with a loop.
     """
     return task_id, *reversed([line for _frame, line in walk_stack(currentframe())])
 

@@ -34,7 +34,12 @@ class Findings(NamedTuple):
 
 
 def find_problems(*, clock: datetime) -> Findings:
-    """Return those alerts of ``compute_alerts`` that ``BACKWAVE["ALERTS"]`` reports."""
+    """Return those alerts of ``compute_alerts`` that ``BACKWAVE["ALERTS"]`` reports.
+
+    An incident normally ends with its alerts. Two kinds stay ``unresolved``, because nothing shows
+    a recovery: a group that still has no worker, even if that alert is too mild to report, and a
+    job type that has not succeeded since it failed.
+    """
     inputs = read_alert_inputs(clock=clock)
     alerts = compute_alerts(clock=clock, inputs=inputs)
     classifier = _AlertClassifier(inputs, clock)
@@ -67,6 +72,8 @@ class _Membership(NamedTuple):
 
 
 class _AlertClassifier:
+    """Sorts the alerts of one check into incidents, using the data that they came from."""
+
     def __init__(self, inputs: AlertInputs, clock: datetime) -> None:
         self._clock = clock
         self._queues = inputs.queues
@@ -88,6 +95,12 @@ class _AlertClassifier:
         )
 
     def _find_incident(self, alert: Alert) -> _Membership:  # noqa: C901, PLR0911, PLR0912 - one case per kind
+        """Return an alert's incident. ``ALERT_RULES`` lists the codes.
+
+        If a group's workers are down, its queues go unserved and its schedules are late. Those
+        alerts then join the incident of the workers, so that people are notified only once.
+        """
+        # The name of the queue, schedule or other thing that the alert is about.
         key = alert.about[1] if alert.about else ""
         group = self._find_group(alert)
         workers = f"workers {group}"
@@ -129,6 +142,7 @@ class _AlertClassifier:
         return group is not None and group not in self._running_groups
 
     def _find_job_types(self, alert: Alert) -> Collection[str]:
+        """Return the names of the job types that have caused an alert, as far as they are known."""
         match alert.code, alert.about:
             case "hung", (_, queue):
                 return self._types_blocking_queue.get(queue, ())
@@ -148,6 +162,7 @@ class _AlertClassifier:
         return find_unroutable_types(self._clock)
 
     def _find_group(self, alert: Alert) -> str | None:
+        """Return the worker group that serves, or last served, the subject of an alert."""
         match alert.about:
             case ("group", name):
                 return name

@@ -111,7 +111,8 @@ class Node:
         self._main_thread = main_thread
         self._identity = get_process_identity()
         self._ended_pumps: SimpleQueue[Pump] = SimpleQueue()
-        # A persistent session may keep state, which must not reach a group with another setting.
+        # Each value of the ``CONNECTIONS`` setting has its own pools. A persistent session may keep
+        # a job's state, which must not reach a group that has chosen another value.
         self._sessions = {each.connections: SessionPools(each.connections) for each in plan.groups}
         self._loops = EventLoops()
         self._environment = InheritedEnvironment()
@@ -144,7 +145,8 @@ class Node:
         if self._plan.finds_dead_pumps:
             self._notify_pumps_of_dead_peers()
         worker_context = registry.worker_lifecycle(is_main=self._plan.prefork is None)
-        on_repeat = None if self._plan.prefork is None else self.drain  # The supervisor decides.
+        # A second stop signal does not end a prefork child at once. Its supervisor decides that.
+        on_repeat = None if self._plan.prefork is None else self.drain
         with default_sigterm_in_forks(), worker_context as announce_shutdown, ExitStack() as stack:
             signals = StopSignals(
                 on_first=self.drain, on_repeat=on_repeat, ends_process=self._plan.ends_process
@@ -152,7 +154,8 @@ class Node:
             stack.enter_context(signals)
             self._environment.capture(SentryTracker())
             self._start_hint_and_alert_threads(stack)
-            self._manager.report_alive()  # The first job may freeze this process.
+            # Report before any job starts, because the first one may already freeze this process.
+            self._manager.report_alive()
             for pump in self.pumps:
                 self._start_pump(pump)
             remaining = set(self.pumps)
@@ -161,6 +164,7 @@ class Node:
                 supervise()
             else:
                 self._main_thread.run_work_while_supervising(supervise)
+            # Supervision is over, and ``remaining`` now has only the pumps that are stuck.
             signals.ignore()
             for pump in set(self.pumps) - remaining:
                 pump.join(seconds=_JOIN_TIMEOUT_SECONDS)
@@ -174,6 +178,7 @@ class Node:
         return self._exit_code(has_stuck_pumps=bool(remaining))
 
     def _start_pump(self, pump: Pump) -> None:
+        """Start a pump, and first the process that it may have to wait for before it claims."""
         if self._own_processes is not None and pump.config.awaits_first_process:
             pool = self._own_processes.by_pump[pump.name].pool
             logger.info("%s: starting its first process, and claiming no job until then", pump.name)
@@ -214,7 +219,7 @@ class Node:
 
     def _start_hint_and_alert_threads(self, stack: ExitStack) -> None:
         """Start the enabled threads for notifications and alerts. They end with ``stack``."""
-        # A pool's main process listens for its children.
+        # In Celery's prefork pool, the main process listens for notifications for all its children.
         listens = self._config.hints and self._plan.prefork is None
         stack.enter_context(forward_hints_to_pumps(self._config, self.pumps, listens=listens))
         if get_alert_recipient() is not None and self._plan.checks_alerts:
@@ -314,6 +319,7 @@ class Node:
             logger.warning(message, size // 2**20)
 
     def _restart_due_pumps(self) -> list[Pump]:
+        """Replace the halted pumps whose restart delay is over, and return the new ones."""
         now = self._clock.monotonic()
         if self._shutdown.is_requested or self._is_retiring:
             self._scheduled_restarts.clear()
@@ -373,8 +379,10 @@ class Node:
             config = replace(config, is_debugging=True)
         if self._main_thread is not None:  # A timeout on the main thread makes the pump exit.
             config = replace(config, exit_ends_process=True)
-        # Other pumps may keep the process alive, so this one must wait for a job that has timed
-        # out. That is skipped under ``call_command``, so that a test of a hung job stays quick.
+        # With ``exit_ends_process``, a pump may exit without waiting for a function that has timed
+        # out, because the end of the process stops that function. But here, other pumps may keep
+        # the process alive, so the pump must wait. Under ``call_command`` (``ends_process`` is
+        # false), the setting is left as it is, so that a test of a hung job stays quick.
         if self._plan.ends_process and sum(each.pumps for each in self._plan.groups) > 1:
             config = replace(config, exit_ends_process=False)
         if not all(getattr(middleware, "async_capable", False) for middleware in self._middleware):

@@ -91,7 +91,10 @@ class ProcessPool:
         self._keeps_a_process = False
         #: This is set while the first start is under way, if somebody waits for it.
         self._on_first_start_ended: Callable[[], object] | None = None
-        self._is_memory_short = self._is_closed = False
+        #: Set if a start has found too little memory. No other begins until a process has been
+        #: killed, or until the next ``tend``.
+        self._is_memory_short = False
+        self._is_closed = False
 
     @property
     def is_ready(self) -> bool:
@@ -136,11 +139,13 @@ class ProcessPool:
             request = _Request(Future(), self._clock.monotonic())
             self._requests.append(request)
             self._grow()
+        # Wake up regularly to notice a stop request, and to grow once a pause or backoff is over.
         while not (signals.stopping or signals.cancel_reason):
             with suppress(TimeoutError):
                 return request.answer.result(_LONG_WAIT_SECONDS)
             with self._lock:
                 self._grow()
+        # The job must stop. If it has just been given a process, the caller must still release it.
         with self._lock:
             if not request.answer.done():
                 self._requests.remove(request)
@@ -300,6 +305,7 @@ class ProcessPool:
             self._requests.popleft().answer.set_exception(shortage)
 
     def _offer(self, process: JobProcess) -> None:
+        """Give a free process to the job that has waited longest, or else keep it idle."""
         if self._is_closed:
             self._retire(process)
         elif self._requests:

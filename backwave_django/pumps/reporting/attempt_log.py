@@ -145,7 +145,7 @@ class AttemptLogger(AttemptObserver):
         job = end.job
         phrase, phrase_args = _describe_end(end)
         limiter = self._info_limiter if level == logging.INFO else self._failure_limiter
-        if not phrase or not limiter.try_acquire():
+        if not phrase or not limiter.try_acquire():  # A failure has no phrase.
             return
         reason = f", in a call for {len(job.jobs)} jobs" if job.followers else ""
         stack = ""
@@ -191,21 +191,22 @@ class AttemptLogger(AttemptObserver):
         """
         # Two exceptions need no line here: the retry of a Celery task, which Celery has
         # logged, and the ``JobTimedOut`` of a timeout that has its own line.
-        is_logged = type(error) is RetryWithCall
-        is_logged |= end.kind is OutcomeKind.TIMED_OUT and isinstance(error, JobTimedOut)
+        is_celery_retry = type(error) is RetryWithCall
+        is_timeout = end.kind is OutcomeKind.TIMED_OUT and isinstance(error, JobTimedOut)
         limiter = self._expected_failure_limiter if is_expected else self._failure_limiter
-        if is_logged or not limiter.try_acquire():
+        if is_celery_retry or is_timeout or not limiter.try_acquire():
             return
         job = end.job
         traceback = get_attempt_secrets(job).mask_quotes(failure.traceback)
-        # Handlers would fail on text that cannot be encoded as UTF-8, and would print a secret
-        # that the traceback masks.
+        # Handlers format an exception themselves. They would fail on text that cannot be encoded as
+        # UTF-8, and would print any secret in it. In those cases, they get a stand-in.
         printable = is_printable(error) and MASK not in traceback
         logged_error = error if printable else MaskedError(traceback)
         next_attempt = _describe_next_attempt(end, decision)
         is_final = not next_attempt
         if end.kind is OutcomeKind.TIMED_OUT:
             next_attempt = "after its timeout"
+        # Only a final failure is an error. After a timeout, the timeout's own line is that error.
         level = logging.WARNING if next_attempt else logging.ERROR
         with hide_frame_locals(error, job):
             logger.log(
@@ -268,6 +269,7 @@ class _LogRateLimiter:
         return fits
 
     def log_suppressed_count(self) -> None:
+        """If a new second has begun, reset the limit, and log how many lines were skipped."""
         second = int(time.perf_counter())
         if second == self._current_second:
             return
@@ -304,7 +306,10 @@ def failure_log_fields(
 
 
 def _describe_end(end: AttemptEnd) -> tuple[str, tuple[str, ...]]:
-    """Return the words that say how an attempt has ended, and their arguments."""
+    """Return the words that say how an attempt has ended, and the values for their ``%s``.
+
+    The words are empty for an end that ``on_attempt_ended`` does not log, such as a failure.
+    """
     phrase = _LOG_PHRASE_BY_OUTCOME.get(end.kind, "")
     event = end.event
     if isinstance(event, e.AttemptSnoozed):

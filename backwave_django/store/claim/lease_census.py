@@ -32,10 +32,12 @@ _RANDOM_BITS: Final = 48
 _LOWEST_ID: Final = UUID(int=0)
 _HIGHEST_ID: Final = UUID(int=2**128 - 1)
 
+#: The pause after a census is 400 times its cost, within the bounds of this ``Pace``.
 _PACE: Final = Pace(400, min_pause=timedelta(milliseconds=250))
 #: Behind a pooler, a pump's statements run in many sessions.
 _MAX_SESSIONS: Final = 100
 
+# Identifies a server session. Process IDs repeat after a restart, so the start time is included.
 _SESSION_SQL: Final = "pg_backend_pid() || ' ' || date_part('epoch', pg_postmaster_start_time())"
 # Defines ``leases``, the leases in the census's ranges of IDs. In a server session that has not
 # taken a census (``is_session`` is false), one range covers all IDs instead.
@@ -97,6 +99,11 @@ class _Census(MeasuredCost):
         return {"first_ids": self.first_ids, "last_ids": self.last_ids, "sessions": self.sessions}
 
     def renew_if_due(self, session: Session, *, now: datetime) -> None:
+        """Take a new census, unless the last one is recent.
+
+        An old census is still correct, but its last range fills up with dead rows. ``abs`` keeps a
+        clock that was set back from putting the renewal off.
+        """
         if self.taken_at and abs(now - self.taken_at) < _PACE.pause_after(self.cost):
             return
         (row,) = session.executor.fetch(TAKE_CENSUS, self.parameters)
@@ -138,14 +145,18 @@ SELECT * FROM ({of_table}) t WHERE NOT (SELECT is_session FROM known)
     def bind(
         self, session: Session, parameters: Mapping[str, object]
     ) -> tuple[Statement[R], Mapping[str, object]]:
-        """Return the cheaper form, with its parameters."""
+        """Return the cheaper form, with its parameters. This may take a census first.
+
+        The ranges are used only while the claim's surveys are slow, which suggests dead rows.
+        """
         if not are_reads_slow(session):
             return self.of_table, parameters
         census = session.get_state(_Census)
         pace = session.get_state(SurveyPace)
         census.renew_if_due(session, now=session.last_clock or pace.measured_at)
         # The ranges cover all keys and pumps, and earlier releases fill the last one with dead
-        # leases. If that makes them slow, the index of one key or pump is the better way.
+        # leases. A census reads the same ranges, so its cost is theirs. If that is high, both in
+        # itself and compared with a survey, the index of one key or pump is the better way.
         if census.cost > max(session.tuning.slow_census, pace.cost / 4):
             return self.of_table, parameters
         return self.of_ranges, {**parameters, **census.parameters}

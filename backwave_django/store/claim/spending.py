@@ -82,6 +82,7 @@ class StoredRates(NamedTuple):
 
 def read_rates(session: Session, requests: Collection[RateRequest]) -> StoredRates:
     """Read all that is needed to answer ``requests``, in one statement."""
+    # Limits and holds are looked up by ``keys``, and the buckets by ``all_keys``.
     parameters = {
         "keys": sorted({request.key for request in requests}),
         "all_keys": sorted({request.bucket_key for request in requests}),
@@ -91,7 +92,7 @@ def read_rates(session: Session, requests: Collection[RateRequest]) -> StoredRat
     holds = {}
     clock = None
     for row in session.executor.fetch(_SELECT_RATES, parameters):
-        if row.at is None:
+        if row.at is None:  # an operator's limit
             chosen[row.key] = LimitSpec(rate=parse_stored_rate(row.rate))
         elif row.kind == "bucket":
             starts = decode_starts(row.starts)
@@ -108,7 +109,12 @@ def read_rates(session: Session, requests: Collection[RateRequest]) -> StoredRat
 
 @retry_after_deadlock
 def try_spend(session: Session, list_requests: Callable[[], Sequence[RateRequest]]) -> _Answers:
-    """Answer requests in one commit; see ``Store.try_spend``."""
+    """Answer the requests of running jobs in one commit. The result omits those of busy keys.
+
+    This tries up to three ways: a shortcut for a single key, a brief wait for the lock of the first
+    key, and then only the keys that are free. ``list_requests`` is called again after a wait, so
+    that requests that have arrived meanwhile share the commit.
+    """
     executor = session.executor
     database = session.database
     # Claims wait in line for the lock of a busy key, so a mere try might never get it. Where the
@@ -138,7 +144,11 @@ def try_spend(session: Session, list_requests: Callable[[], Sequence[RateRequest
 
 
 def _try_answer_without_waiting(session: Session, requests: Sequence[RateRequest]) -> _Answers:
-    """Answer throttles of one key in two statements, unless another transaction gets in between."""
+    """Answer the requests of a single key in two statements, or return ``{}`` if that fails.
+
+    The first statement reads the bucket without a lock. The second replaces it, but only if the key
+    is not locked, and the bucket is still as it was read.
+    """
     key, *other_keys = {request.bucket_key for request in requests}
     # ``ctx.spend`` is usually called just as a claim has locked the key, so without a throttle
     # among the requests, this shortcut would rarely succeed.
@@ -157,6 +167,7 @@ def _try_answer_without_waiting(session: Session, requests: Sequence[RateRequest
 def _answer_under_locks(
     session: Session, requests: Sequence[RateRequest], locked: set[str]
 ) -> _Answers:
+    """Answer the requests whose keys this transaction has ``locked``, and save their buckets."""
     requests = [request for request in requests if request.bucket_key in locked]
     stored, chosen, holds, now = read_rates(session, requests)
     answers, changed = answer_requests(requests, stored, chosen=chosen, holds=holds, now=now)

@@ -49,7 +49,11 @@ class Segment(Struct, frozen=True, kw_only=True):
         return [f"{sign}{column}" for column in self.columns]
 
     def iter_conditions_after(self, values: Sequence[object], *, backwards: bool) -> Iterator[Q]:
-        """Yield conditions that together select the rows after ``values``, the nearest first."""
+        """Yield conditions that together select the rows after ``values``, the nearest first.
+
+        For the columns ``(a, b)`` and the values ``(1, 2)``, they are ``a = 1 AND b > 2``, and then
+        ``a > 1``.
+        """
         lookup = "lt" if self.descending != backwards else "gt"
         for last in reversed(range(len(self.columns))):
             equal_columns = dict(zip(self.columns[:last], values, strict=False))
@@ -161,9 +165,11 @@ def read_page_by_scanning(
     """
     deadline = monotonic() + seconds
     search = partial(scan_in_bounded_ranges, rows, segments, among=among, reach=reach)
+    # One extra row shows whether another page follows. ``accepts`` may reject any number of rows.
     batch_size = MAX_BATCH if accepts else size + 1
 
     def find(start: Cursor | None, *, backwards: bool) -> tuple[list[Any], Cursor | None]:
+        """Return up to ``size + 1`` entries, and where the scan stopped if its time ran out."""
         entries: list[tuple[int, Any]] = []
         for cursor, row in search(start, backwards=backwards, size=batch_size):
             if row is not None and (accepts is None or accepts(row)):
@@ -183,6 +189,7 @@ def read_page_by_scanning(
         if end is not None:  # the search stopped before it reached the first page
             page = _build_page(entries[::-1], segments, has_newer=True, has_older=True)
             return page._replace(newer=end.encode(), older=page.older or end.encode())
+        # The scan has reached the top of the list, so show the first page whole.
     entries, end = find(after, backwards=False)
     page = _build_page(
         entries[:size], segments, has_newer=after is not None, has_older=len(entries) > size
@@ -223,7 +230,8 @@ def scan_in_bounded_ranges(
                 break
         if end is None:
             return
-        yield (start := end), None
+        yield end, None
+        start = end
 
 
 def _limit_segments_to_scan_range(
@@ -234,9 +242,11 @@ def _limit_segments_to_scan_range(
     backwards: bool,
     reach: int,
 ) -> tuple[list[Segment], Cursor | None]:
-    """Limit the segments of a list to the next ``reach`` rows.
+    """Return copies of the segments that select only the next range of rows after ``start``.
 
-    Also returns a cursor for the end of that range, or ``None`` if no more rows follow.
+    The range ends in the first segment that has more than ``reach`` rows left, after ``reach`` of
+    them. Shorter segments before that one are included whole. Also returns a cursor for the end of
+    the range, or ``None`` if no more rows follow.
     """
     # Each segment selects nothing until the loop below finds that the range reaches into it.
     limited_segments = [replace(segment, condition=Q(pk__in=())) for segment in segments]
@@ -305,6 +315,7 @@ def _read_last_sort_key(
         inner_sql, params = rows.values(*segment.columns).query.get_compiler(rows.db).as_sql()
     except EmptyResultSet:
         return ()
+    # Reverse the slice's order, so that its last row comes first.
     direction = "ASC" if segment.descending != backwards else "DESC"
     order = ", ".join(f"{column} {direction}" for column in segment.columns)
     sql = f"SELECT * FROM ({inner_sql}) AS reached ORDER BY {order} LIMIT 1"  # noqa: S608 - no values
@@ -371,7 +382,9 @@ def _iter_conditions_after_cursor(
             yield segment_index, segment.condition, 0
         elif segment_index == start.segment:
             for after_cursor in segment.iter_conditions_after(start.values, backwards=backwards):
-                yield segment_index, segment.condition & after_cursor, len(after_cursor) - 1
+                # All terms of this condition but the last are equalities.
+                constant_columns = len(after_cursor) - 1
+                yield segment_index, segment.condition & after_cursor, constant_columns
         # This segment lies wholly beyond the cursor, in the direction of the read.
         elif (segment_index < start.segment) is backwards:
             yield segment_index, segment.condition, 0

@@ -69,6 +69,8 @@ def save_runtime_schedule(
     now: datetime,
 ) -> ScheduleActionResult:
     """Store a schedule that code saves at run time; see ``Store.save_runtime_schedule``."""
+    # A missing row cannot be locked. So first work out the row and the result for a new schedule,
+    # and insert that row unless one exists. Then apply the save to whichever row is locked.
     new, creation = transitions.apply_runtime_save(None, spec, owner=owner, now=now)
     assert new is not None
     with session.executor.transaction():
@@ -143,16 +145,19 @@ def trigger_schedule(
             return _audit_and_build_result(audit, "trigger", name, _GONE_RESULT)
         overlaps = bool(read_unfinished_jobs(session, [name]))
         outcome = transitions.trigger_check_result(row, overlaps=overlaps)
-        if outcome[0] is not ActionResult.DONE:
+        result, _detail = outcome
+        if result is not ActionResult.DONE:
             return _audit_and_build_result(audit, "trigger", name, outcome)
         job = recompute_schedule_job_options(row).job(
             session.new_id(), scheduled_time=None, now=now
         )
         insert_and_announce_jobs(session, [job])
-        if (updated := transitions.acknowledge_missed_run(row)[0]) is not None:
+        # The new job makes up for a missed run, so it clears the alert about that, if there is one.
+        updated, *_ = transitions.acknowledge_missed_run(row)
+        if updated is not None:
             update_schedules(session, [updated])
         _audit_and_build_result(audit, "trigger", name, outcome, after={"job": str(job.id)})
-        return ScheduleActionResult(name=name, result=outcome[0], job_id=job.id)
+        return ScheduleActionResult(name=name, result=result, job_id=job.id)
 
 
 def pause_schedule(
@@ -213,7 +218,8 @@ def _save_changes_and_log_skips(
     """
     update_schedules(session, [updated for _row, updated in changes])
     for row, updated in changes:
-        # A retired row has no due run, but may take over the count of an earlier name.
+        # ``skipped`` also grows if a retired row takes over from an earlier name of its schedule.
+        # No run is skipped then, because a retired row has none due.
         if row.retired_at is None and updated.skipped > row.skipped:
             message = "schedule %r skipped its run at %s, because its rule was changed"
             logger.warning(message, row.name, row.next_at)

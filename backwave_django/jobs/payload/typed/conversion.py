@@ -5,6 +5,9 @@ Pydantic class goes to Pydantic as a whole, and msgspec gets what remains.
 
 A *typed* class is a dataclass, an enum, a msgspec struct or a Pydantic model. Anything else is
 *plain*. *Typed in* is unrelated: it means that a person has entered the value, as in the admin.
+
+A number in the input may be a ``WrittenFloat``, which remembers its digits in case it is meant as a
+``Decimal``. Wherever data is kept unconverted, ``drop_digits`` turns those into plain floats.
 """
 
 from collections import defaultdict
@@ -115,13 +118,14 @@ class Converter:
         if origin in MAPPING_CLASSES and type(value) in MAPPINGS:
             items_by_key = self._convert_mapping(value, parameters)
             return self._build_container(MAPPING_CLASSES[origin], items_by_key)
-        if hasattr(origin, "__required_keys__") and type(value) is dict:
+        if hasattr(origin, "__required_keys__") and type(value) is dict:  # a ``TypedDict``
             return map_typed_dict(self.convert, value, annotation)
         if self._is_typed_in:
             return self._convert_typed_in(value, annotation)
         return self._convert_whole(value, annotation)
 
     def _convert_mapping(self, value: Any, parameters: tuple[Any, ...]) -> dict[Any, Any]:
+        """Convert keys and values. Typed-in keys stay as written if the results can't be stored."""
         converted = map_mapping(self._convert_key, self.convert, value, parameters)
         is_storable = all(isinstance(key, str) or has_typed_value(key) for key in converted)
         if self._is_typed_in and not is_storable:
@@ -135,6 +139,7 @@ class Converter:
         return next(iter(convert_with_msgspec({key: None}, dict[annotation, Any])))
 
     def _build_container(self, cls: Any, items: Any) -> Any:
+        """Return ``cls(items)``, or just ``items`` if a typed-in argument cannot be a ``cls``."""
         if self._is_typed_in and cls not in _ARGUMENT_CONTAINERS:
             return items
         try:
@@ -156,6 +161,8 @@ class Converter:
             return value
         if origin in COLLECTION_CLASSES or origin in MAPPING_CLASSES:
             raise _build_type_error(annotation)
+        # Anything else, such as a dataclass, follows the default rules. If the result cannot be
+        # stored as an argument, the conversion has only served as a check.
         strict = Converter()
         converted = strict.convert(value, annotation)
         self.notes |= strict.notes
@@ -164,6 +171,7 @@ class Converter:
         return converted if is_storable else drop_digits(value)
 
     def _convert_whole(self, value: Any, annotation: Any) -> Any:
+        """Convert a value that ``convert`` does not take apart, by the default rules."""
         origin = split_generic(annotation)[0]
         if origin is Decimal and type(value) is WrittenFloat:
             return Decimal(value.text)
@@ -181,6 +189,10 @@ class Converter:
         return self._call_library(convert_with_msgspec, drop_digits(value), annotation)
 
     def _convert_to_annotated(self, value: Any, annotation: Any) -> Any:
+        """Convert to the ``T`` of ``Annotated[T, ...]``, and check the constraints after it.
+
+        Raw data for a Pydantic class goes to Pydantic together with that metadata.
+        """
         inner, *metadata = split_generic(annotation)[1]
         if _names_pydantic_class(inner) and not has_typed_value(value):
             with suppress(UnsupportedByPydantic):
@@ -198,11 +210,13 @@ class Converter:
         return self._call_library(convert_with_pydantic, value, annotation)
 
     def _call_library(self, convert: Callable[[Any, Any], Any], value: Any, annotation: Any) -> Any:
+        """Convert with msgspec or Pydantic, and refuse or note the keys that match no field."""
         converted = convert(copy_without_class_keys(value, annotation), annotation)
         self.notes.update(check_keys(value, converted))
         return converted
 
     def _build_object(self, value: dict[str, Any], annotation: Any) -> Any:
+        """Create a dataclass or a struct from a dict. A dry run only binds its arguments."""
         cls = split_generic(annotation)[0]
         annotations = resolve_fields(annotation)
         names = map_keys_to_fields(cls)
@@ -222,9 +236,19 @@ class Converter:
             raise ValueRefused(str(error)) from None
 
     def _convert_to_union(self, value: Any, union: Any) -> Any:
-        """Keep plain data plain if a member allows that. Otherwise choose one of the classes."""
+        """Choose a member of a union, and convert the value to it.
+
+        The members are preferred in this order:
+
+        1. The class that the value names itself.
+        2. A member that the value already fits, so that plain data stays plain.
+        3. A plain member that takes the value by the default rules.
+        4. A typed class.
+        5. For a typed-in value, a plain member with a lenient spelling, such as "Yes" for a bool.
+        """
         # ``None`` is tried last, so that a refusal describes one of the other members.
         members = sorted(iter_members(union), key=lambda each: each is NoneType)
+        # ``T | None`` leaves nothing to choose.
         if self._is_typed_in and members[1:] == [NoneType]:
             return None if value is None else self.convert(value, members[0])
         typed = list(filter(names_typed_class, members))
@@ -242,7 +266,6 @@ class Converter:
                 return self._convert_to_first(value, fitting)
         if not typed:
             return self._convert_to_plain(value, plain)
-        # A class that takes the value as it is written wins over another spelling of a plain type.
         if exact := [member for member in plain if self._is_exact(value, member)]:
             with suppress(ValueRefused):
                 return self._convert_to_first(value, exact)
@@ -261,15 +284,19 @@ class Converter:
         return not isinstance(self._dry_run.try_member(value, member).result, ValueRefused)
 
     def _convert_to_plain(self, value: Any, members: list[Any]) -> Any:
+        """Convert to a union without typed classes. Members that need no leniency come first."""
         ranked = sorted(members, key=lambda member: not self._is_exact(value, member))
         try:
             return self._convert_to_first(value, ranked)
         except ValueRefused as refusal:
+            # Keep a refusal that points to a part of the value, or is about the only real member.
+            # Any other would mention just one member, so it is replaced by one that names all.
             if refusal.steps or members[1:] == [NoneType]:
                 raise
         raise _build_type_error(join_union(members))
 
     def _choose_class(self, value: Any, union: Any, typed: list[Any]) -> Any:
+        """Convert to one of the ``typed`` members: Pydantic's choice, or the first that works."""
         if len(typed) > 1 and (models := list(filter(_names_pydantic_class, typed))):
             with suppress(UnsupportedByPydantic):
                 return self._let_pydantic_choose(value, union)
@@ -286,6 +313,7 @@ class Converter:
         return chosen
 
     def _convert_to_first(self, value: Any, members: list[Any]) -> Any:
+        """Convert to the first member that takes the value, or raise the first one's refusal."""
         refusals = []
         for index, member in enumerate(members):
             _value, _member, result, notes = self.try_member(value, member)
@@ -307,6 +335,7 @@ class Converter:
         for attempt in attempts:
             if attempt.member == member:
                 return attempt
+        # Collect this member's notes separately, because they count only if it is chosen.
         outer_notes, self.notes = self.notes, set()
         try:
             result = self.convert(value, member)

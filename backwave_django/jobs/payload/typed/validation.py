@@ -82,15 +82,21 @@ def _validate_originals(
 ) -> list[dict[str, object]]:
     """Return the fields that result from each way to validate ``originals``.
 
-    A field is missing from a result if a validator has raised. That validator may accept only raw
-    input, so its error does not show whether the conversion was right.
+    There is usually one way, which is to create the object anew. But a validator of a model's whole
+    input may look for field names or for aliases, so such a model is created with each of the two.
+
+    A field is missing from a result if a validator has raised, or if it has no single alias to try.
+    The caller then counts it as ambiguous. The validator may accept only raw input, so its error
+    does not show whether the conversion was right.
     """
     state = state._replace(fields=state.fields | originals)
-    if has_model_input_validator(layout.cls):  # It may look for names or for aliases.
+    if has_model_input_validator(layout.cls):
         aliases = _find_aliases(layout)
         with suppress(Exception):
             if all(name in aliases for name in originals):
-                return [_create_anew(layout, state, keys=keys).fields for keys in ({}, aliases)]
+                by_name = _create_anew(layout, state)
+                by_alias = _create_anew(layout, state, keys=aliases)
+                return [by_name.fields, by_alias.fields]
         return [{}]
     with suppress(Exception):
         return [_create_anew(layout, state).fields]
@@ -125,7 +131,8 @@ def _create_anew(layout: Layout, state: State, *, keys: dict[str, str] | None = 
         for name, field in layout.fields.items()
         if field.make_default
     }
-    # Pydantic does not validate defaults, so they need not be valid.
+    # Leave out the fields that still have their defaults. Pydantic does not validate a default, and
+    # might refuse the same value if it were passed.
     omitted = derived | {name for name in defaults if defaults[name] is state.fields[name]}
     # A Pydantic model knows which fields its caller passed, so only the others are left out.
     if hasattr(layout.cls, "model_fields_set"):
@@ -133,6 +140,7 @@ def _create_anew(layout: Layout, state: State, *, keys: dict[str, str] | None = 
     arguments = {name: item for name, item in state.fields.items() if name not in omitted}
     if keys:
         arguments = {keys.get(name, name): item for name, item in arguments.items()}
+    # A validator may change its input in place, so it gets a copy.
     return layout.read(_construct(layout, deepcopy(arguments)))
 
 

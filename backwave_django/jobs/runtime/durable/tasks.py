@@ -38,7 +38,10 @@ def get_awaited_future(task: Task) -> asyncio.Future[Any] | None:
 def is_waiting_for_tasks(task: Task, tasks: Set[Task]) -> bool:
     """Return whether ``task`` is waiting only for other ``tasks``.
 
-    The result is false if it is waiting for I/O or a timer.
+    The result is false if it is waiting for I/O or a timer. If the task awaits another task or
+    ``asyncio.gather``, its future says which tasks those are. Any other future is a plain one, so
+    the innermost coroutine decides: ``asyncio.wait``, a task group, a lock or a queue count as
+    waiting for tasks, unless a third-party library has called them.
     """
     if (blocker := get_awaited_future(task)) is None:
         return False
@@ -74,7 +77,8 @@ def is_awaiting_sync_call(task: Task) -> bool:
 def is_awaited(task: Task) -> bool:
     """Return whether anything awaits ``task``.
 
-    A callback that only discards the task from a set does not count.
+    Whatever awaits a task adds a callback to it. But ``add_done_callback(tasks.discard)`` is the
+    usual idiom for a background task that nothing awaits, so that callback does not count.
     """
     callbacks = task._callbacks or ()  # noqa: SLF001 - no public API
     return any(getattr(callback, "__name__", "") != "discard" for callback, _context in callbacks)
@@ -92,6 +96,7 @@ def seconds_until_next_timeout(tasks: Collection[Task]) -> float | None:
 
 
 def _iter_timeout_seconds(tasks: Collection[Task]) -> Iterator[float]:
+    """Yield the seconds left for each ``asyncio.timeout`` or ``asyncio.wait`` of ``tasks``."""
     loop = asyncio.get_running_loop()
     blockers = {get_awaited_future(task) for task in tasks}
     for timer in loop._scheduled:  # type: ignore[attr-defined]  # noqa: SLF001 - no public API
@@ -109,6 +114,7 @@ def _iter_timeout_seconds(tasks: Collection[Task]) -> Iterator[float]:
 
 
 def _get_coroutine_frames(task: Task) -> list[FrameType]:
+    """Return the frames of the coroutines that a task is suspended in, the innermost last."""
     frames: list[FrameType] = []
     coroutine: Any = task.get_coro()
     while (frame := getattr(coroutine, "cr_frame", None)) is not None:
@@ -126,6 +132,7 @@ def _is_stdlib_frame(frame: FrameType) -> bool:
 
 
 def _is_third_party_frame(frame: FrameType) -> bool:
+    """Return whether a frame is in an installed package that has none of the Django apps."""
     app_packages = (get_top_level_package(app.name) for app in apps.get_app_configs())
     return (
         is_library_file(frame.f_code.co_filename)
