@@ -45,6 +45,7 @@ MAX_SHOWN: Final = 200
 
 
 def _build_run_form(*args: Any, **kwargs: Any) -> ActionForm:
+    """Build a ``RunJobForm``. Naming that class in the action would load its module at startup."""
     return RunJobForm(*args, **kwargs)
 
 
@@ -73,7 +74,8 @@ def _run_job_now(
 
 
 def _is_same_run(entry: OperatorAction, message: ActionMessage) -> bool:
-    """Return whether an entry's action has enqueued a job with the new job's arguments."""
+    """Return whether a concurrent action, logged as ``entry``, enqueued the same arguments."""
+    # ``message.key`` is the ID of the job that our own action has just enqueued.
     if entry.action != "run" or not message.key or entry.after["job"] == message.key:
         return False
     jobs = Job.objects.using(get_config().database)
@@ -85,6 +87,7 @@ def _is_same_run(entry: OperatorAction, message: ActionMessage) -> bool:
 
 
 def _changes_pause(entry: OperatorAction, _message: ActionMessage) -> bool:
+    """Return whether a concurrent action, logged as ``entry``, paused or resumed the type."""
     return entry.action != "run"
 
 

@@ -58,6 +58,7 @@ def _pause_queue(
 ) -> ActionMessage:
     until = resolve_pause_end(values, now=now)
     operations.pause(queue.name, until=until, actor=actor, now=now)
+    # ``pause`` returns nothing, so read the row to see whether a longer pause has prevailed.
     row = monitor.read_queue_view(queue.name, clock=now).queue_row
     if row is not None and row.paused_until != until:
         return nothing_changed_message(_("the queue is already paused for longer"))
@@ -89,7 +90,8 @@ def _set_queue_window(
 ) -> ActionMessage:
     window = values["window"].strip() or None
     stored = queue.queue_row.window if queue.queue_row else None
-    if stored == (window and str(Window.parse(window))):
+    normalized = None if window is None else str(Window.parse(window))
+    if stored == normalized:
         return nothing_changed_message(_("this window is already set"))
     operations.open_queue(queue.name, window, **actor_and_now)
     return ActionMessage(_("Changed the window of queue %(queue)s.") % {"queue": queue.name})

@@ -148,13 +148,17 @@ def _revoke_task_ids(
 ) -> str:
     """Cancel the jobs of these Celery task IDs.
 
-    The IDs are also recorded, so that a job that arrives later is stopped too.
+    A running job is left alone, unless ``terminate`` is set. Three kinds of marker are written:
+
+    - ``ANY_REVOCATION_KEY`` says that some ID was revoked. Without it, workers skip most lookups.
+    - The marker of each ID stops a job with that ID that arrives later, but only one such job.
+    - The ``is_past`` marker of each ID makes a worker warn if a further job runs with that ID.
     """
     backend = primary_celery_app().backend
     task_ids = maybe_list(task_id) or []
     signal = _parse_signal_number(signal)
-    # All revocations share this row, so no transaction of the caller may keep it locked.
     write_marker = partial(tables.write_value, is_final=False, keep_for=tables.MARKER_RETENTION)
+    # All revocations share this row, so no transaction of the caller may keep it locked.
     call_outside_transaction(partial(write_marker, ANY_REVOCATION_KEY, b""))
     for revoked_id in task_ids:
         tables.try_create_marker(revocation_key(revoked_id))
@@ -165,6 +169,7 @@ def _revoke_task_ids(
                 _cancel_job(job_id)
             elif terminate:
                 _terminate_job(job_id, signal)
+        # Show the task as revoked in Celery's results, unless it is running or has a result.
         is_waiting = all(state != JobState.LEASED for _job_id, state in jobs)
         has_results = not isinstance(backend, DisabledBackend)
         if (
@@ -179,6 +184,11 @@ def _revoke_task_ids(
 def _revoke_by_stamped_headers(
     *, headers: Any, terminate: bool = False, signal: Any = None, **_: object
 ) -> str:
+    """Revoke the tasks that have any of these stamps, by writing a marker for each stamp.
+
+    Waiting jobs are not cancelled here, because a worker looks for the markers before it runs a
+    task. Running tasks are stopped only with ``terminate``.
+    """
     if isinstance(headers, list):
         headers = dict(pair.split("=", 1) for pair in headers)
     marks = set(stamp_revocation_keys(headers))
@@ -205,6 +215,11 @@ def _iter_running_tasks() -> Iterator[tuple[UUID, Message, UUID, datetime]]:
 
 
 def _inspect_active(pumps: list[PumpView], *, is_safe: bool = False) -> list[dict[str, Any]]:
+    """Return the tasks that ``pumps`` are running, in the format of Celery's ``inspect active``.
+
+    Arguments are decoded only from JSON, and only without ``is_safe``, which is Celery's ``safe``
+    option. Otherwise the reply has their ``repr`` from the message's headers.
+    """
     by_id = {view.pump.pk: view.pump for view in pumps}
     tasks = []
     for _job_id, message, pump_id, began_at in _iter_running_tasks():
@@ -241,6 +256,7 @@ def _inspect_active_queues(pumps: list[PumpView]) -> list[dict[str, Any]]:
 
 
 def _inspect_registered(pumps: list[PumpView]) -> list[str]:
+    """Return the names of the Celery tasks that ``pumps`` can run, except Celery's own tasks."""
     names = {
         name
         for item in pumps

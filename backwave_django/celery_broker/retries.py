@@ -39,13 +39,17 @@ def build_request(task: Any, message: Message, ctx: JobContext) -> Any:
     # Each earlier attempt of this job was a retry of the task, unless it crashed.
     attempts = max(job.spent - job.crashed, 0)
     headers: dict[str, object] = {"retries": count_retries(message, attempts=attempts)}
-    if attempts:  # If version 1.8.1 has made the retry, the job still has its first message.
+    # A retry has an ``eta``, and a parent. The stored message may lack both, because a job that
+    # version 1.8.1 has retried still has its first message.
+    if attempts:
         headers["eta"] = ctx.due_at.isoformat()
         headers["parent_id"] = message.headers.get("parent_id") or message.headers.get("id")
     request = message.to_celery_request(task, ctx.job_id, **headers)
-    # The message counts as redelivered if an earlier run has already had it. That shows as more
-    # earlier runs than the retries and the ``unused_runs`` from before this message account for.
-    request.delivery_info["redelivered"] |= job.run - 1 > attempts + message.unused_runs
+    # The message counts as redelivered if an earlier run has already had it. Each run before this
+    # message was stored either ended in a retry, or used no attempt, as after a shutdown.
+    runs_before_message = attempts + message.unused_runs
+    earlier_runs = job.run - 1
+    request.delivery_info["redelivered"] |= earlier_runs > runs_before_message
     return request
 
 
@@ -78,6 +82,11 @@ def prepare_next_attempt(
 
 
 def _build_next_call(job: LeasedJob, message: Message, retry: HeldMessage, app: Any) -> NextCall:
+    """Return the payload and options with which ``job`` runs next, to carry out ``retry``.
+
+    ``message`` is the current attempt's. Where the retry's message agrees with it, the job keeps
+    its own value, which an operator may have changed.
+    """
     job_type = registry.declared(job.wire_name)
     assert job_type is not None, "one of its jobs is running"
     new = retry.message
@@ -93,14 +102,18 @@ def _build_next_call(job: LeasedJob, message: Message, retry: HeldMessage, app: 
     expires = new.get_datetime_header("expires", app)
     keeps_deadline = expires == message.get_datetime_header("expires", app)
     secrets = JobSecrets(job.wire_name, job.payload).forms
+    # A secret that leaves the payload could no longer be recognized in the job's earlier errors and
+    # logs, so the store must mask it there now.
+    drops_secrets = bool(secrets and secrets - JobSecrets(job.wire_name, payload).forms)
     return NextCall(
         payload=payload,
         queue=job.queue if keeps_queue else retry.job.queue,
+        # A leased job has the stored priority, which is negated, but a new job has the user's.
         priority=job.priority if keeps_priority else -retry.job.priority,
         deadline=job.deadline if keeps_deadline else retry.job.deadline,
         own_timeout_seconds=(job if keeps_timeout else retry.job).own_timeout_seconds,
         limit_key=retry.job.limit_key,
-        drops_secrets=bool(secrets and secrets - JobSecrets(job.wire_name, payload).forms),
+        drops_secrets=drops_secrets,
     )
 
 

@@ -171,12 +171,17 @@ def _check_row_security(connection: Any) -> Iterator[checks.Warning]:
 
 
 def _check_pooler(connection: Any, values: Mapping[str, str]) -> Iterator[checks.Info]:
+    """Report a pooler behind which the server would go on with a killed worker's statement.
+
+    The message also warns that ``CANCEL_SQL`` can crash an old PgBouncer. So turning that setting
+    off ends the message, and so does an interval at which the server checks for its client.
+    """
     # With an interval of 0, the server does not check for a vanished client during a statement.
-    is_unset = values.get("client_connection_check_interval") == "0"
+    never_checks_client = values.get("client_connection_check_interval") == "0"
     is_named_direct = get_config().direct_database == connection.alias
     if (
         get_config().cancel_sql
-        and is_unset
+        and never_checks_client
         and not is_named_direct
         and is_behind_pooler(connection)
     ):

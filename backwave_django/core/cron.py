@@ -84,6 +84,7 @@ class _CronField(Struct, frozen=True):
         return ",".join(map(self._split_wrapping_range, abbreviated.split(",")))
 
     def _split_wrapping_range(self, item: str) -> str:
+        """Rewrite a range that wraps around: the hours ``22-2`` become ``22-23,0-2``."""
         # The groups are the range's first value, its last value, and its step, as in ``22-2/2``.
         match = re.fullmatch(r"(\w+)-(\w+)(?:/([1-9][0-9]?))?", item)
         if match is None:
@@ -93,10 +94,12 @@ class _CronField(Struct, frozen=True):
         value_by_name |= {
             name[:_ABBREVIATION_LENGTH]: n for n, name in enumerate(self.names, self.first)
         }
+        # The defaults keep a range with an unknown value from looking as if it wrapped.
         begin = value_by_name.get(match[1], 0)
         end = value_by_name.get(match[2], self.count)
         if match[3] and (match[1] == match[2] or begin == end):
-            return match[1]  # Stored schedules have 3 for 3-3/2, and must not look changed.
+            # ``3-3/2`` becomes ``3``. Schedules are stored like that, and must not look changed.
+            return match[1]
         # Months differ in length, so a step past the end of a month is undefined.
         if begin <= end or (match[3] and self is _MONTH_DAY):
             return item
@@ -237,7 +240,7 @@ class Cron(Struct, frozen=True, dict=True):
         wall_time = _to_naive_local_time(instant, self._zone)
         while since is not None:
             since = yield from self._iter_times_until_clock_change(since, wall_time)
-            if since is not None:
+            if since is not None:  # Go back a second, to include a run at the change itself.
                 wall_time = _to_naive_local_time(since, self._zone) - _SECOND
 
     def _iter_times_until_clock_change(
@@ -379,7 +382,8 @@ def local_time_to_utc(wall_time: datetime, zone: tzinfo) -> datetime:
     first = wall_time.replace(tzinfo=zone, fold=0).astimezone(UTC)
     if _to_naive_local_time(first, zone) == wall_time:
         return first
-    # In a gap: read by the clocks after it, the time lies before the change, and vice versa.
+    # The clocks skip this time. Converting it with the old offset gave an instant after the change,
+    # and the new offset (``fold=1``) gives one before it. So the change lies between the two.
     before = wall_time.replace(tzinfo=zone, fold=1).astimezone(UTC)
     return _find_clock_change(before, first, zone) or first
 

@@ -33,9 +33,11 @@ from backwave_django.jobs.tags import CARRY_TAG_PREFIX
 from backwave_django.logs import warn_once
 
 _INHERITED_OPTIONS: Final = ("queue", "priority")
-# The tag may also have these words. A schedule that has none of them keeps its stored owner and
-# mark, and takes the job type's only where it has none of its own.
+#: With this word in the tag, the job type's owner replaces the stored one. Without it, the job
+#: type's owner applies only if none is stored.
 _FOLLOWS_OWNER: Final = "owner"
+#: With the first of these words, the job type's mark replaces the stored one, and with the second,
+#: it never does. With neither, a schedule can gain the job type's mark, but does not lose its own.
 _FOLLOWS_MARK: Final = "even_if_closed"
 _HAS_STATED_MARK: Final = "stated_mark"
 
@@ -118,6 +120,7 @@ def recompute_schedule_job_options(row: ScheduleRow) -> ScheduleRow:
 
 
 def _recompute_owner(spec: ScheduleSpec, job_type: JobType[..., Any]) -> ScheduleSpec:
+    """Return ``spec`` with the owner that its job type gives it now, unless one was stated."""
     is_stated = spec.job_owner is not None and _FOLLOWS_OWNER not in _read_followed_options(spec)
     if is_stated or job_type.owner is None:
         return spec

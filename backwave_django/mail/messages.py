@@ -163,13 +163,19 @@ def _serialize_header(value: object, name: object) -> Any:
     try:
         return serialize_value(value, where=f"header {name}")
     except UnserializableValue:
-        # A member of an enumeration has two string forms, and Anymail's UNSET, a class, has none.
+        # ``str()`` is no safe fallback for these. A member of a string enumeration may give its
+        # name instead of its value, and Anymail's UNSET is a class that stands for no value.
         if isinstance(value, str | type):
             raise
         return serialize_value(str(value), where=f"header {name}")
 
 
 def _serialize_attachment(attachment: Any) -> list[Any]:
+    """Return ``[part]`` for a MIME part, and otherwise ``[content, filename, mimetype]``.
+
+    An attached ``EmailMessage`` is stored by its fields. If its class renders it in a way of its
+    own, which a job cannot repeat, it is rendered now instead.
+    """
     where = "message.attachments"
     if isinstance(attachment, Message):
         return [serialize_value(attachment, where=where)]
@@ -184,12 +190,10 @@ def _serialize_attachment(attachment: Any) -> list[Any]:
 
 
 def _deserialize_attachment(content: Any, *name_and_mimetype: Any) -> Any:
+    """Rebuild an attachment from the items of the list that ``_serialize_attachment`` returns."""
     if name_and_mimetype:
-        return EmailAttachment(
-            deserialize_value(name_and_mimetype[0]),
-            _deserialize_content(content),
-            name_and_mimetype[1],
-        )
+        name, mimetype = name_and_mimetype[0], name_and_mimetype[1]
+        return EmailAttachment(deserialize_value(name), _deserialize_content(content), mimetype)
     if not isinstance(content, bytes):
         return deserialize_value(content)
     # An earlier release stored the bytes of a MIME part.
@@ -198,7 +202,8 @@ def _deserialize_attachment(content: Any, *name_and_mimetype: Any) -> Any:
 
 
 def _deserialize_content(stored: Any) -> Any:
-    if isinstance(stored, list):  # An earlier release stored text that databases refuse like this.
+    # An earlier release stored text that databases refuse as a list with the text's bytes.
+    if isinstance(stored, list):
         return stored[0].decode(errors="surrogatepass")
     if isinstance(stored, dict) and stored.get(TYPE_TAG_KEY) == "message":
         return deserialize_message(stored["value"])

@@ -139,7 +139,11 @@ def read_pump_views(*, clock: datetime, gone: bool = True) -> Sequence[PumpView]
 
 
 def find_concurrently_written_servers(views: Iterable[PumpView]) -> list[str]:
-    """Return the database servers that running pumps have written to during the same period."""
+    """Return the database servers that running pumps have written to during the same period.
+
+    Limits are not enforced across servers, so this causes an alert. An ordinary failover does not,
+    because there the writes to one server end before those to the other begin.
+    """
     spans = [
         (pump_view.pump.server, pump_view.pump.server_since, pump_view.pump.seen_at)
         for pump_view in views
@@ -279,7 +283,8 @@ def find_crash_looping_pumps(
 def _count_dead_processes(dead: Sequence[PumpView]) -> int:
     """Count the distinct processes among the ``dead`` pumps.
 
-    A restarted process counts again, even if it reused the process ID.
+    The pumps of one process have the same ``node``. A restarted process may reuse that name, so a
+    pump counts again if it started after the last counted pump with its name had ended.
     """
     count = 0
     ended_at_by_node: dict[str, datetime] = {}
@@ -288,7 +293,7 @@ def _count_dead_processes(dead: Sequence[PumpView]) -> int:
             view.pump.node not in ended_at_by_node
             or view.pump.started_at >= ended_at_by_node[view.pump.node]
         ):
-            count = count + 1
+            count += 1
             ended_at_by_node[view.pump.node] = _ended_at(view)
     return count
 
@@ -334,6 +339,7 @@ def _is_halted_or_lost(view: PumpView) -> bool:
 
 def _has_vanished_unexpectedly(view: PumpView) -> bool:
     """Return whether a pump vanished although nobody had asked it to stop."""
+    # A pump that has reached its job or memory limit drains too, but nobody has asked it to.
     was_draining = (
         view.pump.health == PumpHealth.DRAINING and view.pump.problem != PUMP_FINISHING_MESSAGE
     )
@@ -346,7 +352,9 @@ def _has_vanished_unexpectedly(view: PumpView) -> bool:
 
 
 def _ended_at(view: PumpView) -> datetime:
-    # A death is recorded by the pump that replaces it, so after that one has started.
+    """Return when a pump stopped, or the time of its last heartbeat if it died."""
+    # A dead pump's ``stopped_at`` is too late. Its replacement writes it, and so would seem to have
+    # started before the death, and not to be a replacement.
     pump = view.pump
     if pump.stopped_at is None or pump.problem == PUMP_DIED_MESSAGE:
         return pump.seen_at

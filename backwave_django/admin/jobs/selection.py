@@ -78,27 +78,28 @@ class JobSelection(Struct, frozen=True, dict=True):
     """The jobs chosen for an admin action. ``jobs`` has the first ones.
 
     ``kinds`` counts all of them by their properties, such as type, state and having a unique key.
-    That lets a method skip its query if no job can be affected.
+    That lets a method skip its query if no job can be affected. But ``from_jobs`` does not find out
+    ``is_parent``, so methods rely on that property only if ``selection`` is set.
 
     ``selection`` is set if the user chose all jobs that match the conditions ``filter_values``.
     ``job_ids`` has up to ``MAX_JOBS_PER_ACTION`` of those, and ``has_more`` tells whether further
     jobs match. ``dropped_count`` jobs were counted on the confirmation page, but no longer match.
-    ``back_url`` is the URL of the list that the jobs were chosen from, and ``hidden`` holds the
-    form fields that select them again.
-    ``sees_queues`` is true if the user may see who paused a queue, and why. ``sees_arguments`` and
-    ``sees_schedules`` say whether they may see those.
     """
 
     jobs: Sequence[Job]
     kinds: Counter[monitor.JobCountKey]
     job_ids: Sequence[UUID]
+    #: The URL of the list that the jobs were chosen from.
     back_url: str = ""
+    #: The hidden form fields that select the same jobs again.
     hidden: Sequence[tuple[str, str]] = ()
     selection: monitor.MatchingJobs | None = None
     filter_values: Mapping[str, str] = field(default_factory=dict)
     has_more: bool = False
     dropped_count: int = 0
+    #: The new queue and priority of an unfinished move. Jobs that already have them are left out.
     move_progress: MoveProgress | None = None
+    #: Whether the user may see who paused a queue and why, the jobs' arguments, and schedules.
     sees_queues: bool = False
     sees_arguments: bool = False
     sees_schedules: bool = False
@@ -168,7 +169,8 @@ class JobSelection(Struct, frozen=True, dict=True):
         return sum(len(default_store().find_needed_jobs(batch)) for batch in batches)
 
     def _list_ids_in_states(self, states: frozenset[JobState]) -> list[UUID]:
-        # Only jobs that were picked one by one can be in other states than an action takes.
+        # Checking ``jobs`` is enough. Jobs that were picked one by one are all in it, and those
+        # that were chosen by conditions are only in states to which the action applies.
         others = {job.pk for job in self.jobs if job.state not in states}
         return [job_id for job_id in self.job_ids if job_id not in others]
 
@@ -206,7 +208,7 @@ class JobSelection(Struct, frozen=True, dict=True):
 
     @cached_property
     def gatherers(self) -> list[UUID]:
-        """The other jobs that failed because they had gathered these jobs, and these failed."""
+        """The other jobs that have failed because one of these jobs, a part of theirs, failed."""
         if self.selection is not None and not any(kind.is_parent for kind in self.kinds):
             return []
         return sorted(find_gatherers(self.ids_of_open_owners))

@@ -41,8 +41,10 @@ class CapacityLedger:
         self._now = now
         self.capacities: dict[str, Capacity] = {}
         self.busy: set[str] = set()
+        #: What a start has cost under each key with a rate, so that it can be refunded later.
         self.charges: dict[str, Charge] = {}
         self._locked_keys: set[str] = set()
+        #: Set by ``retry_busy_keys``.
         self._key_to_wait_for: str | None = None
 
     def load_capacities(self, keys: Iterable[str]) -> None:
@@ -50,6 +52,7 @@ class CapacityLedger:
         self._read_capacities([key for key in dict.fromkeys(keys) if key not in self.capacities])
 
     def _read_capacities(self, keys: Iterable[str]) -> None:
+        """Measure ``keys``, replacing any earlier measurements."""
         remaining = iter(keys)
         while batch := list(islice(remaining, _KEYS_PER_STATEMENT)):
             measured = self._tables.load_capacities(batch)
@@ -63,7 +66,7 @@ class CapacityLedger:
     def forget_slot_keys(self, keys: Iterable[str]) -> None:
         """Have these keys of kept limits measured again, because slots may have been freed."""
         for key in keys:
-            if key not in self.busy:
+            if key not in self.busy:  # A busy key must go on counting as full.
                 self.capacities.pop(key, None)
 
     def free_slots_for(self, subqueue: Subqueue, keys: Iterable[str]) -> int:
@@ -84,7 +87,11 @@ class CapacityLedger:
 
     @contextmanager
     def locking(self) -> Iterator[None]:
-        """Allow locks in the block, and store the changed buckets at its end."""
+        """Allow locks in the block, and store the changed buckets at its end.
+
+        A start changes a bucket, but so can measuring it, as after the clock was set back. Such a
+        key may not be locked yet. If another claim has that lock, this claim's change is dropped.
+        """
         with self._tables.lock_scope():
             yield
             unsaved = [key for key, capacity in self.capacities.items() if capacity.is_unsaved]
@@ -114,6 +121,7 @@ class CapacityLedger:
         shared_key = next(
             (key for key, count in starts_by_key.items() if count == len(starts)), None
         )
+        # If several keys could be waited for, the one from ``retry_busy_keys`` takes precedence.
         wait_for = self._key_to_wait_for if self._key_to_wait_for in starts_by_key else shared_key
         busy_keys = self._lock_keys_returning_busy(starts_by_key, wait_for=wait_for)
         self._read_capacities(key for key in busy_keys if key not in self.capacities)
@@ -132,7 +140,11 @@ class CapacityLedger:
         return [key for key in to_lock if key not in acquired]
 
     def retry_busy_keys(self) -> None:
-        """Forget that keys were busy, and wait for one of them at the next lock."""
+        """Forget that keys were busy, and wait for one of them at the next lock.
+
+        This is for a second try after the claim has found no job. The claim that held a key may
+        have counted before a slot was freed, and would then leave that slot unused.
+        """
         self._key_to_wait_for = min(self.busy)
         for key in self.busy:
             del self.capacities[key]
@@ -171,6 +183,8 @@ class CapacityLedger:
         """
         waiters = [BlockedSubqueue(subqueue, due_at) for subqueue, due_at in due_since.items()]
         keys = {key for subqueue in due_since for key in keys_needed_to_start(subqueue.key)}
+        # The plan weighs the waiters against the subqueues that hold these keys' reservations now,
+        # and needs to know when each of them last used a reservation.
         rivals = [existing.waiter for key in keys if (existing := self.capacities[key].reservation)]
         last_used = self._tables.read_reservation_use_times(
             {
@@ -198,7 +212,7 @@ class CapacityLedger:
         has_changed = False
         for key, new in changes.items():
             old = self.capacities[key].reservation
-            # Anything but a renewal for the same subqueue is a change.
-            has_changed |= not (old and new and old.is_for(new.waiter.subqueue))
+            is_renewal = old and new and old.is_for(new.waiter.subqueue)
+            has_changed |= not is_renewal
             self.capacities[key].reservation = new
         return has_changed

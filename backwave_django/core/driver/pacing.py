@@ -37,6 +37,7 @@ class ContentionBackoff:
         self.peers = 0
 
     def __bool__(self) -> bool:
+        """Return whether the pump is backing off."""
         return self.peers > 0 and self._empty_polls >= EMPTY_POLLS_BEFORE_BACKOFF
 
     def record_poll(self, *, was_prompted: bool) -> None:
@@ -88,19 +89,26 @@ class PollScheduler:
         self.contention_backoff = ContentionBackoff(interval=interval, phase=phase)
         self._interval = interval
         self._max_delay = max(ceiling or interval, interval)
+        #: ``phase`` is from 0 to 1, so this spreads the pumps' follow-up polls over one window.
         self._jitter = HINT_THROTTLE_WINDOW * phase
+        #: The delay after an empty poll. Each claim of a poll computes it from the value that it
+        #: had when the poll began, so a poll with several claims doubles it only once.
         self._delay = interval
         self._delay_at_last_poll = interval
+        #: Whether any claim of the current poll has found jobs.
         self._has_found_jobs = False
         #: Why another poll is wanted after the one under way: the driver has requested it, a hint
         #: has arrived, or a hint has arrived that other pumps may act on first.
         self._is_poll_requested = self._has_hint = self._has_deferred_hint = False
-        self._is_polling_for_hint = self._is_polling_for_due_time = False
+        #: Whether a hint was the only reason for the current poll.
+        self._is_polling_for_hint = False
+        #: Whether the next poll was brought forward because a job becomes due.
+        self._is_polling_for_due_time = False
         #: How many polls for hints were sent since the last one that found jobs.
-        self._empty_claims = 0
+        self._empty_hint_polls = 0
         #: Whether the last claim found nothing, and has more to search.
         self.is_searching = False
-        self._issued_at = self._hints_throttled_until = self.poll_at = now
+        self._poll_sent_at = self._hints_throttled_until = self.poll_at = now
         self.follow_up_poll_at: datetime | None = None
 
     def request_poll(self, *, now: datetime) -> None:
@@ -123,18 +131,18 @@ class PollScheduler:
     def record_poll(self, *, now: datetime, leaving: bool = False) -> None:
         """Record that a poll was sent.
 
-        ``leaving`` is true if it was sent together with outcomes that free slots.
+        ``leaving`` is true if it was sent together with outcomes that free slots. Such a poll, or a
+        requested one, would have been sent anyway, so it is not blamed on a hint if it is empty.
         """
         self._is_polling_for_hint = self._has_hint and not self._is_poll_requested and not leaving
-        self._empty_claims += self._is_polling_for_hint
+        self._empty_hint_polls += self._is_polling_for_hint
         self.contention_backoff.record_poll(
             was_prompted=self._is_polling_for_hint or self._is_polling_for_due_time
         )
         self._delay_at_last_poll = self._delay
-        self._issued_at = now
-        self._has_found_jobs = self._is_poll_requested = self._has_hint = (
-            self._has_deferred_hint
-        ) = False
+        self._poll_sent_at = now
+        self._has_found_jobs = False
+        self._is_poll_requested = self._has_hint = self._has_deferred_hint = False
         self._is_polling_for_due_time = False
 
     def record_hint(self, *, now: datetime) -> None:
@@ -167,8 +175,14 @@ class PollScheduler:
     def record_claim_result(self, result: ClaimResult, *, limit: int, now: datetime) -> None:
         """Set the time of the next poll from the result of a claim for ``limit`` jobs.
 
-        A claim may return fewer jobs than it could, so that these start sooner. The next poll then
-        waits for ``CLAIM_COOLDOWN``.
+        The first case that applies gives the time:
+
+        1. A poll was requested meanwhile, or the claim may have left jobs behind: poll again soon.
+        2. The poll has found jobs, or due jobs were withheld: wait for ``interval``.
+        3. The pump is idle: wait for the current delay, which may be longer.
+
+        In the last two cases, a known due time then adjusts the result. Finally, a hint that has
+        arrived during the claim brings the poll forward, because the claim may have missed its job.
         """
         has_jobs = bool(result.jobs)
         next_due = result.next_due
@@ -204,7 +218,11 @@ class PollScheduler:
             self.defer_hint_to_peers(now=now)
 
     def _poll_again_soon(self, result: ClaimResult, *, limit: int, now: datetime) -> None:
-        # After an empty or a full batch, claim again at once. A partial batch gets time to start.
+        """Poll again at once after an empty or a full batch, and shortly after a partial one.
+
+        A claim may return fewer jobs than it could, so that these start sooner. They need the
+        interpreter for that, and so would the next claim.
+        """
         if not 0 < len(result.jobs) < limit:
             self.poll_at = now
         elif not result.strict_rates:
@@ -222,16 +240,16 @@ class PollScheduler:
         if not self._is_polling_for_hint:
             return
         if self._has_found_jobs:
-            self._empty_claims = 0
+            self._empty_hint_polls = 0
             self._hints_throttled_until = now
-        elif self._empty_claims > 1:
-            delay = EMPTY_HINT_BACKOFF_FACTOR * (now - self._issued_at)
+        elif self._empty_hint_polls > 1:
+            delay = EMPTY_HINT_BACKOFF_FACTOR * (now - self._poll_sent_at)
             self._hints_throttled_until = now + min(delay, self._interval)
 
     def shift_deadlines(self, delta: timedelta) -> None:
         """Shift the stored times after the clock was set back."""
         self.poll_at += delta
-        self._issued_at += delta
+        self._poll_sent_at += delta
         self._hints_throttled_until += delta
         if self.follow_up_poll_at is not None:
             self.follow_up_poll_at += delta

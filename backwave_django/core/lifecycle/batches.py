@@ -77,6 +77,7 @@ def add_batch_wait(at: datetime, key: str | None) -> datetime:
 
 def has_time_to_wait(wait: timedelta, *, at: datetime, deadline: datetime) -> bool:
     """Return whether a job that is due ``at`` can wait, and still start before its deadline."""
+    # After its wait, the job must have at least as much time again in which to be claimed.
     return deadline - at >= 2 * wait
 
 
@@ -86,7 +87,8 @@ def add_wait_after_parents(
     """Return the earliest due time of a job with this stored key, whose parents have ended ``at``.
 
     Parents end one by one, so their dependents would never meet without a new wait. A job in a line
-    has none, because the line could then serve only one job per wait.
+    has none, because the line could then serve only one job per wait. Nor does a job that has run
+    before, for which ``run`` is above 0.
     """
     if key is None or run or if_duplicate == IfDuplicate.WAIT:
         return at
@@ -101,7 +103,8 @@ def call_size(job: LeasedJob, size: int) -> int:
 
     When a pump dies, a sweep ends its leases one by one, without regard to their calls. So
     calls shrink here, before their losses or interruptions could dead-letter a job. A first loss
-    does not shrink a call, because it usually just means that the worker was evicted.
+    does not shrink a call, because it usually just means that the worker was evicted. The second
+    takes the square root, and the third leaves one item: for example 100, 10, and then 1.
     """
     assert job.batch_key is not None, "other jobs share no call"
     if job.lost >= LOSSES_BEFORE_RUNNING_ALONE:

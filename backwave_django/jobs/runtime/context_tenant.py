@@ -57,7 +57,8 @@ class _Choice(Struct, frozen=True):
     includes_public: bool
     job: _Job
     #: The connection on which the call was made, and the tenant that it had adopted before it began
-    #: to make choices of its own.
+    #: to make choices of its own. If ``tenant`` is that one again, a ``tenant_context()`` block has
+    #: only switched back, which does not count as entering a tenant.
     connection: Any = None
     inherited_tenant: Any = None
 
@@ -77,7 +78,12 @@ class _LateSwitch(Struct, frozen=True):
 
 
 class _Job:
-    """What the choices of one attempt share. Other threads write only ``has_logged_late_query``."""
+    """What the choices of one attempt share. Other threads write only ``has_logged_late_query``.
+
+    A context variable alone is not enough for synchronous code. If that switches tenants inside
+    ``copy_context().run()``, the variable reverts afterwards, but the code expects its connection
+    to stay switched. So such choices are also kept here, in ``latest``.
+    """
 
     def __init__(self, connection: Any) -> None:
         self.connection = connection
@@ -88,7 +94,9 @@ class _Job:
         #: The choice in the context in which the job began. It is older than ``latest`` if the
         #: job's synchronous code has switched tenants inside a copy of that context.
         self.in_own_context = self.latest
+        #: A token of the job's own context; see ``is_in_own_context``.
         self._probe = _context_probe.set(None)
+        #: While a different call is the innermost, the job's thread is working for a coroutine.
         self._outer_async_to_sync_call = _get_async_to_sync_call()
 
     def is_in_own_context(self) -> bool:
@@ -173,6 +181,10 @@ def share_tenant_with_context(alias: str, *, shares_threads: bool) -> Iterator[N
 
 @cache
 def _install_hooks(tenant_alias: str) -> None:
+    """Patch ``set_tenant`` to record choices, and ``connections[...]`` to adopt them, once.
+
+    In a context whose job has ended, the lookup also adds ``guard_query`` to the connection.
+    """
     look_up: Any = BaseConnectionHandler.__getitem__
     connection_class: Any = type(connections[tenant_alias])
     set_tenant = connection_class.set_tenant
@@ -213,6 +225,7 @@ def _install_hooks(tenant_alias: str) -> None:
 
 @contextmanager
 def _switching() -> Iterator[None]:
+    """Turn both hooks off in the block, so that a switch does not trigger further ones."""
     token = _is_switching.set(True)
     try:
         yield
@@ -226,7 +239,11 @@ def _get_async_to_sync_call() -> object:
 
 
 def _find_choice(connection: Any) -> _Choice | None:
-    """Return the choice that applies to a connection in the current context and thread."""
+    """Return the choice that applies to a connection in the current context and thread.
+
+    If neither the connection nor the thread belongs to a job, only the context can say. Otherwise
+    that job's latest choice replaces one that is missing, is another job's, or may be outdated.
+    """
     choice = _choice.get()
     job: _Job | None = getattr(connection, _OWNER, None) or _this_thread.job
     if job is None:
@@ -256,7 +273,7 @@ def _raise_if_tenant_has_ended(connection: Any) -> None:
         return
     switch = _find_late_switch(connection)
     if switch is not None and connection.tenant is not switch.previous_tenant:
-        return
+        return  # The code has entered a tenant itself, and has not switched back yet.
     message = (
         f"a query has outlived its job, and the job's tenant {choice.tenant.schema_name!r}: wait "
         "for the call before the job ends, or enter the tenant in the call with tenant_context()"

@@ -141,7 +141,9 @@ class SearchFilter:
     def prefilter_in_sql(self, jobs: QuerySet[Job]) -> QuerySet[Job]:
         """Narrow ``jobs`` in SQL to those that may match.
 
-        The rows are annotated with the values that ``accepts`` needs.
+        A job is kept if it has the words, or if only Python can tell: its values are too long for
+        SQL, are masked, or are stored in another form than pages show. The rows are annotated with
+        the values that ``accepts`` needs.
         """
         # ``said``, ``raised`` and ``traced`` are the message, class and traceback of the last
         # error.
@@ -158,7 +160,8 @@ class SearchFilter:
         stored_text = self._text.replace(CLASS_KEY, " ")
         # Split at the characters that JSON may write differently, and keep the three longest words.
         # JSON stores those as they are. Each may be in the job's values or in its error.
-        words = sorted(re.split(r"""[\s"'\\=:,@…{}[\]\x00-\x1f]+""", stored_text), key=len)[-3:]
+        all_words = re.split(r"""[\s"'\\=:,@…{}[\]\x00-\x1f]+""", stored_text)
+        words = sorted(all_words, key=len)[-3:]
         has_words = Q()
         for word in words:
             pattern = _case_insensitive_sql_pattern(word)
@@ -188,6 +191,7 @@ class SearchFilter:
         )
         may_match = is_long | is_masked_or_encoded | has_words
         if has_quick_substring_test():
+            # A cheap test for the longest word comes first, and spares most rows the regexes.
             may_match = _build_quick_condition(words[-1]) & may_match
         has_unnamed_secrets = Q(wire_name__in=list_job_names_with_unnamed_secrets())
         return jobs.filter(has_unnamed_secrets | may_match | self._name_condition)
@@ -213,7 +217,11 @@ class SearchFilter:
     def matches_values(
         self, wire_name: str, payload: str | None, *errors: str, output: str | None = None
     ) -> bool:
-        """Return whether the stored ``payload`` and ``output``, or ``errors``, have the text."""
+        """Return whether the stored ``payload`` and ``output``, or ``errors``, have the text.
+
+        They do if the whole text occurs in one piece. They also do if each term occurs somewhere,
+        unless the search says ``order 41`` and the job has ``order`` only with other numbers.
+        """
         arguments, masked = _searchable_arguments(
             wire_name, payload, has_labels=bool(_ARGS_LABEL_PATTERN.search(self._text))
         )
@@ -224,13 +232,13 @@ class SearchFilter:
         def matches(pattern: re.Pattern[str]) -> bool:
             return any(map(pattern.search, texts))
 
-        has_other_number = (
+        number_mismatches = (
             matches(any_number) and not matches(searched_number)
             for any_number, searched_number in self._word_number_regexes
         )
         if matches(self._phrase_regex) or matches(self._pasted_text_regex):
             return True
-        if all(map(matches, self._term_regexes)) and not any(has_other_number):
+        if all(map(matches, self._term_regexes)) and not any(number_mismatches):
             return True
         self.skipped.update(masked, masked_in_result)
         return False
@@ -305,6 +313,7 @@ def _case_insensitive_sql_pattern(word: str) -> str:
 
 
 def _compile_search_term(text: str) -> re.Pattern[str]:
+    """Return a regex for each spelling of a term, both as it is and as JSON would escape it."""
     escaped = {
         json.dumps(spelling, ensure_ascii=False)[1:-1] for spelling in _alternative_spellings(text)
     }
@@ -344,9 +353,9 @@ def _compile_word_number_regexes(word: str, number: str) -> tuple[re.Pattern[str
         rf"{_lenient_punctuation_pattern(word)}"
         rf"(?:\w*(?:{_QUOTE_PATTERN}:\s?|\s?=\s?|\s#?){_QUOTE_PATTERN}?|(?<!\w))"
     )
-    return re.compile(rf"{name}[\w-]*\d", re.I), re.compile(
-        name + _search_term_pattern(number), re.I
-    )
+    any_number = re.compile(rf"{name}[\w-]*\d", re.I)
+    searched_number = re.compile(name + _search_term_pattern(number), re.I)
+    return any_number, searched_number
 
 
 def _lenient_punctuation_pattern(text: str) -> str:
@@ -371,11 +380,13 @@ def _search_term_pattern(text: str) -> str:
     if argument := re.fullmatch(r"(?s)(\w+)\s?=\s?(.+)", text):
         name = argument[1]
         value = _strip_quotes(argument[2])
+        # An unquoted value must not go on, so that ``a=ada`` finds no ``adam`` or ``ada@x.org``.
         end = r"(?![\w@]|[-.]\w)" if value[-1].isalnum() else ""
         exact = (
             rf"{_QUOTE_PATTERN}{_lenient_punctuation_pattern(value)}{_QUOTE_PATTERN}(?!\w)"
             rf"|{_lenient_punctuation_pattern(value)}{end}"
         )
+        # This skips a list's opening bracket, and any items before the value.
         in_list = r"(?:\[(?:[^\]]*?,\s*)?)?"
         return (
             rf"{_IDENTIFIER_START}{name}{_QUOTE_PATTERN}?\s?[=:]\s?{in_list}"
@@ -425,7 +436,7 @@ def _searchable_arguments(
         args, kwargs = decode_call(payload, tagged_decoder=DISPLAY_DECODER)
     except UndecodablePayload:
         return "", set()
-    if not (args or kwargs):
+    if not (args or kwargs):  # A Celery message may still have a ``repr`` of its arguments.
         return get_celery_kwargsrepr(decode(payload)) or "", set()
     names = _find_masked_names(name_positional_arguments(wire_name, args) | kwargs)
     args_shown, kwargs_shown = mask_call(wire_name, args, kwargs)

@@ -182,17 +182,19 @@ class JobExecution(Struct, kw_only=True, eq=False):
     def on_error(self, error: BaseException) -> e.ReportableAttemptEnd:
         """Return the event for an attempt that raised.
 
-        Call it while handling the exception.
+        Call it while handling the exception. The order of the cases matters, because
+        ``CallNotPermitted`` and the two signals about saved values are subclasses of ``Released``.
         """
         job = self.assignment.job
         now = self._get_end_time()
         tags = _encode_collected_tags(self.context)
         match error:
-            case CallNotPermitted():
+            case CallNotPermitted():  # The function never ran, so this is no interruption.
                 return e.AttemptReleased(lease_id=job.lease_id, started_at=self.started_at)
             case Snooze() | Suspended():
                 return self._build_snooze_event(error, tags=tags, now=now)
             case SavedByNewerVersion() | SavedValueDoesNotFit():
+                # A worker with other code may be able to read what the job has saved.
                 reason = UnroutableReason.ARGUMENTS
                 if isinstance(error, SavedByNewerVersion):
                     reason = UnroutableReason.NEWER_VERSION
@@ -203,6 +205,7 @@ class JobExecution(Struct, kw_only=True, eq=False):
                     failure=failure_from_exception(error, job),
                 )
             case _ if isinstance(error, Released) or self._is_interpreter_exiting(error):
+                # A shutdown explains the release. Otherwise, the error is recorded as its cause.
                 is_stopping = self.assignment.signals.stopping
                 return e.AttemptReleased(
                     lease_id=job.lease_id,
@@ -230,7 +233,8 @@ class JobExecution(Struct, kw_only=True, eq=False):
         job = self.assignment.job
         holds, invalid_hold = collect_requested_limit_pauses(signal, job=job, now=now)
         if invalid_hold is not None:
-            # A snooze has no place to show the mistake, so the attempt fails instead.
+            # The job has asked to hold a limit that it does not have. The outcome of a snooze has
+            # no place to show that mistake, so the attempt fails instead.
             return self._handle_failure(signal, tags=tags)
         # A progress message that a failed attempt has left must go now. The next attempt would
         # recognize such a message by the job's failure counts, but a snooze resets some of those.
@@ -337,6 +341,7 @@ class JobExecution(Struct, kw_only=True, eq=False):
         return max(self.clock.now(), self.started_at)
 
     def _call_through_middleware(self) -> object:
+        """Call the job function inside its middleware. Guards wrap only the function itself."""
         job_type = self.job_type
         is_interruptible = job_type.is_async or job_type.timeout_mode is TimeoutMode.RAISE
         guard = (
@@ -348,6 +353,11 @@ class JobExecution(Struct, kw_only=True, eq=False):
         return self.handler(self.context)
 
     def _invoke_job_function(self, context: JobContext, guard: TimeoutGuard | None) -> object:
+        """Call the job function, once it has the permit that a strict rate may require.
+
+        If it raises, its durable steps see the error before any middleware does. An error that
+        comes from a shutdown's signal to a subprocess is replaced by ``Released``.
+        """
         if (permit := self.assignment.permit) is not None:
             guard = PermitGuard(permit, guard, clock=self.clock)
         try:
@@ -414,8 +424,13 @@ def make_failure_event(
     has_timed_out: bool = False,
     is_expected: bool = False,
 ) -> e.AttemptFailed:
-    """Return the event for an attempt that ``error`` has ended, and log it."""
-    # A job raises a signal on purpose, whereas any other error may have broken its output off.
+    """Return the event for an attempt that ``error`` has ended, and log it.
+
+    The recorded failure is usually ``error``. For a Celery retry, it is the error that caused the
+    retry. If the job has asked to hold a limit that it does not have, it is that mistake.
+    ``on_loop`` says that the job ran as a task on the event loop.
+    """
+    # A job raises a signal on purpose. Any other error may have cut off what it was printing.
     is_complete = isinstance(error, AttemptSignal)
     # The log is read before our own line about the failure.
     log_text = log.text(is_complete=is_complete) if log else None

@@ -39,7 +39,7 @@ lazy from backwave_django.pumps.clock import Clock
 
 
 class _Turn(Struct):
-    """One thread's or task's wait for one rate."""
+    """One thread's or task's wait for one rate. ``amount`` is the number of tokens, if given."""
 
     key: str
     amount: int | None
@@ -64,7 +64,8 @@ class AttemptThrottle:
         self._task_locks: dict[tuple[str, asyncio.AbstractEventLoop], asyncio.Lock] = {}
         #: The strict keys for which the attempt has already begun a wait; see ``_begin_wait``.
         self._first_calls: dict[str, object] = {}
-        #: Why a wait was cut short. Those behind it then end too, before they take any tokens.
+        #: Why a sleep was cut short. The waits of the attempt's other threads and tasks then end
+        #: too, before they take any tokens.
         self._stop_reason = ""
 
     @async_unsafe
@@ -165,5 +166,9 @@ class AttemptThrottle:
 
 
 def _wake_on_time(duration: timedelta) -> AbstractContextManager[object]:
-    """Return a context in which a sleep that may be for a permit gets the GIL back in time."""
+    """Return a context in which a sleep that may be for a permit gets the GIL back in time.
+
+    A permit is valid only for a moment, and is granted less than ``2 * LEAD_TIME`` before that. A
+    longer sleep is therefore for something else, and need not slow down CPU-bound jobs.
+    """
     return short_switch_interval if duration <= 2 * LEAD_TIME else nullcontext()

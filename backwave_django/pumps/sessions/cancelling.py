@@ -88,7 +88,10 @@ class StatementGuard:
                 self._cancel(session)
 
     def abort_transaction(self, *, only_if: Callable[[], bool]) -> bool:
-        """End the session's transaction for good. Return whether that has happened."""
+        """Roll back the session's transaction, and let it write no more. Return whether it did.
+
+        ``only_if`` is asked under the lock, so that the session cannot be given up in between.
+        """
         with self._lock:
             session = self.session
             return session is not None and only_if() and self._try(session.abort_transaction)
@@ -98,7 +101,7 @@ class StatementGuard:
 
         The job must not see the error, or it might clean up what its next run needs.
         """
-        self._lock.acquire()
+        self._lock.acquire()  # It is never released, so ``run`` blocks instead of returning.
         if self.session is not None and self.may_be_running_statement():
             self._cancel(self.session)
 
@@ -117,6 +120,10 @@ class StatementGuard:
         return session
 
     def _cancel(self, session: ServerSession) -> None:
+        """Cancel the session's statement, unless it is a COMMIT. The caller holds the lock.
+
+        ``CANCEL_SQL`` can turn this off, except where a statement locks the whole database.
+        """
         if not self._is_committing and (session.locks_whole_database or get_config().cancel_sql):
             self._may_be_busy = not self._try(session.cancel_statement)
 
@@ -137,8 +144,10 @@ class StatementCanceller(Struct, frozen=True, kw_only=True):
     """Cancels an attempt's running statements, and any slow ones that follow."""
 
     list_guards: Callable[[], Sequence[StatementGuard]]
+    #: Returns whether the attempt may still run statements.
     still_runs: Callable[[], bool]
-    #: Returns whether it is time to end the attempt's transaction on a guard's connection.
+    #: Returns whether to roll back the transaction on a guard's connection. That is so for a
+    #: ``fenced_transaction``, once the attempt has overrun for so long that it cannot commit.
     must_abort: Callable[[StatementGuard], bool]
 
     @contextmanager
@@ -153,6 +162,7 @@ class StatementCanceller(Struct, frozen=True, kw_only=True):
         _start_thread(self._keep_watching, first)
 
     def _watch_new_connections(self) -> list[StatementGuard]:
+        """Tell the guards that do not know yet of the timeout, and return them."""
         new = [guard for guard in self.list_guards() if not guard.has_timed_out]
         if not self.still_runs():  # They may be those of the thread's next attempt.
             return []
@@ -161,6 +171,7 @@ class StatementCanceller(Struct, frozen=True, kw_only=True):
         return new
 
     def _keep_watching(self, new: list[StatementGuard]) -> None:
+        """Start a cancelling thread for each of ``new``, and for each connection opened later."""
         while self.still_runs():
             for guard in new:  # A database that hangs must not hold up the others.
                 _start_thread(self._keep_cancelling, guard)
@@ -179,8 +190,9 @@ def halt_together(guards: Sequence[StatementGuard]) -> None:
     """Halt the guards, and wait for that. Their cancellations connect at the same time."""
     threads = []
     for guard in guards:
-        is_slow = len(guards) > 1 and guard.may_be_running_statement()
-        if is_slow and (thread := _start_thread(StatementGuard.halt, guard)):
+        # Only a cancellation takes time, and a single guard holds up no other.
+        needs_thread = len(guards) > 1 and guard.may_be_running_statement()
+        if needs_thread and (thread := _start_thread(StatementGuard.halt, guard)):
             threads.append(thread)
         else:
             guard.halt()

@@ -58,8 +58,8 @@ _IS_FOLLOWER_SQL: Final = fill_sql(
     may_follow=MAY_FOLLOW_SQL,
 )
 # On MySQL, the index has jobs in all states, which spares plain jobs two writes to it. So this read
-# may pass finished jobs. It therefore takes no locks, and starts at the leader, after which few
-# jobs have finished.
+# may come across finished jobs. It therefore takes no locks. It also starts at the leader's
+# position in the order of due times, because few of the jobs behind it have finished.
 SELECT_FOLLOWERS: Final = Statement(
     fill_sql(
         """
@@ -122,7 +122,11 @@ class SqlCallTables(CallTables):
 def lease_followers_step_by_step(
     session: Session, request: ClaimRequest, calls: Sequence[OpenCall], *, now: datetime
 ) -> None:
-    """Fill up the calls; see ``CallTables.lease_followers``."""
+    """Lease waiting jobs that fit into each call, and append them to the call's ``followers``.
+
+    This is the portable form of ``CallTables.lease_followers``, with several statements. A follower
+    that was still waiting for its batch to fill is made due first.
+    """
     with session.executor.transaction():
         followers = {row: call for call in calls for row in _lock_followers(session, call, now=now)}
         if early := [row.id for row in followers if row.due_at > now]:
@@ -172,10 +176,14 @@ def _try_make_room(call: OpenCall, row: _CandidateRow) -> bool:
 
 
 def end_batch_waits(session: Session, queues: Sequence[str], *, now: datetime) -> bool:
-    """Make the jobs due that only wait for their batches. Return whether there were any."""
+    """Make the jobs due that only wait for their batches. Return whether there were any.
+
+    A claim with ``ends_batch_waits``, as for ``runpumps --drain``, calls this if it finds no job.
+    """
     executor = session.executor
     parameters = {"queues": list(queues), "now": now, "latest": now + MAX_BATCH_WAIT}
     rows = executor.fetch(_SELECT_JOBS_IN_WAIT, parameters)
+    # A job that is due later than its batch's wait explains has a delay of its own, and keeps it.
     waiting = [row.id for row in rows if row.due_at <= add_batch_wait(now, row.batch_key)]
     count = 0
     for start in range(0, len(waiting), SWEEP_BATCH):

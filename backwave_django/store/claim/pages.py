@@ -29,6 +29,9 @@ from backwave_django.store.sql.executor import Executor
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
+#: The shelf in the position of a job that is on none, or in a read that ignores shelves.
+_NO_SHELF: Final = 0
+
 
 class _PageRow(NamedTuple):
     """The job with this ``number`` in a page. If it is not claimable, it has no limit key."""
@@ -39,7 +42,11 @@ class _PageRow(NamedTuple):
 
 
 def _build_page_query(page: IndexPage) -> Statement[_PageRow]:
-    """Return a query that sends each subqueue's oldest job, any early ones, and the last one."""
+    """Return a query that reads a page, but sends only the jobs that ``_fetch_page`` needs.
+
+    These are each subqueue's oldest job, any early jobs, and the page's last job. A job that the
+    pump cannot claim is sent without its limit key, so that it stands for no subqueue.
+    """
     key = f"CASE WHEN {is_claimable_sql('j')} THEN j.limit_key END AS limit_key"
     columns = f"j.share, {key}, j.priority, j.due_at, j.id, j.shelf"
     all_jobs = Statement(page.sql(f"{columns}, 0 AS number", is_stepwise=True), _PageRow)
@@ -75,7 +82,8 @@ def read_newest(
     session: Session, claimable: Mapping[str, Any], level: Level, *, since: datetime, size: int
 ) -> JobsPage:
     """Read a level's newest unshelved keyed jobs; see ``ClaimTables.read_newest``."""
-    position = ShelfPosition(0, level.priority, max(JobPosition(since), _floor(session, level)))
+    start = max(JobPosition(since), _floor(session, level))
+    position = ShelfPosition(_NO_SHELF, level.priority, start)
     parameters = position_parameters(level.queue, position, size=size)
     return _fetch_page(session, SELECT_NEWEST_PAGE, {**parameters, **claimable})
 
@@ -91,9 +99,9 @@ def read_page(
 ) -> JobsPage:
     """Read a level's next due keyed jobs; see ``ClaimTables.read_page``."""
     statement = SELECT_DUE_JOBS_PAGE if with_shelved else SELECT_UNSHELVED_PAGE
-    if not with_shelved:
+    if not with_shelved:  # The floor says nothing about shelved jobs, which may lie below it.
         after = max(after, _floor(session, level).just_before)
-    position = ShelfPosition(0, level.priority, after)
+    position = ShelfPosition(_NO_SHELF, level.priority, after)
     parameters = position_parameters(level.queue, position, size=size)
     return _fetch_page(session, statement, {**parameters, **claimable})
 
@@ -114,6 +122,7 @@ def _floor(session: Session, level: Level) -> JobPosition:
 def _fetch_page(
     session: Session, statement: Statement[_PageRow], parameters: Mapping[str, Any]
 ) -> JobsPage:
+    """Run a page's query, and return each subqueue's oldest due job and the page's extent."""
     rows = session.executor.fetch(statement, parameters)
     if not rows:
         return JobsPage({}, 0, None)
@@ -128,10 +137,11 @@ def _fetch_page(
     last_job, last_shelf, size = max(rows, key=lambda row: row.number)
     # Later entries overwrite earlier ones, so each subqueue keeps its oldest job.
     firsts = {subqueue: position for position, subqueue in oldest_last}
+    # A job below its subqueue's floor would be hidden from the reads that begin at that floor.
     session.get_state(Floors).lower_subqueues(firsts)
     return JobsPage(
         firsts,
         size,
-        ShelfPosition(last_shelf or 0, last_job.priority, last_job.position),
+        ShelfPosition(last_shelf or _NO_SHELF, last_job.priority, last_job.position),
         has_early_jobs=len(due) < len(rows),
     )

@@ -60,6 +60,8 @@ def _build_skip_scan(*columns: str) -> Statement[JobPositionRow]:
     """Return a query for the first keyed job with each value of these leading index columns.
 
     The query jumps from each value to the next in the index, without reading the jobs in between.
+    It exists three times: for PostgreSQL, for SQLite (``without_lateral``), and for MySQL
+    (``stepwise``). Only the first uses ``%(since)s``, which is the floor.
     """
     index = ("share", "limit_key", "priority", "due_at", "id")
     in_steps = SkipScan(
@@ -148,7 +150,11 @@ def find_subqueues(
 def claimable_parameters(
     session: Session, request: ClaimRequest, *, now: datetime
 ) -> dict[str, object]:
-    """Return the parameters of the conditions that say whether a pump may claim a job."""
+    """Return the parameters of the conditions that say whether a pump may claim a job.
+
+    ``others`` has the job types that this pump leaves to other pumps, because it cannot run them.
+    ``paused`` has the paused job types, and those that this one request wants to skip.
+    """
     return {
         "others": session.get_state(SkippedJobTypes).list_for_pump(request.pump_id, now=now),
         "paused": [*session.get_state(PausedJobTypeCache).names, *request.passed_over],
@@ -192,9 +198,11 @@ def _read_jobs_in_steps(executor: Executor, parameters: Mapping[str, Any]) -> li
 def keyed_subqueue_sql(columns: str, *, queue: str, priority: str) -> str:
     """Return PostgreSQL's SELECT of the claimable jobs of the subqueue ``s``, from its floor on.
 
-    If the planner knew that the share is constant, it might choose the index without shares, and
-    read the jobs of all shares. It learns that only after it has picked the index for the order,
-    because the condition becomes a plain equality inside the union, whose other half is dropped.
+    The union and the CASE mean no more than ``j.share = s.share``. But if the planner saw that
+    equality early, it might choose the index without shares, and read the jobs of all shares.
+    Written like this, the planner first picks the index that has the order, which begins with the
+    share. Only then does the CASE become a plain equality in the first half of the union, and
+    never true in the second half, which is dropped.
     """
     return f"""
       SELECT {columns} FROM (

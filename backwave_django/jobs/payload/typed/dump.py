@@ -37,6 +37,8 @@ from backwave_django.jobs.payload.typed.libraries import (
     serialize_with_pydantic,
 )
 
+#: The bytes that are counted for every value: one character, and a comma or bracket after it.
+_VALUE_BYTES: Final = 2
 #: The fewest bytes that a ``StoredObject`` takes as JSON, and how many levels of nesting it counts
 #: as.
 _OBJECT_BYTES: Final = 30
@@ -75,10 +77,18 @@ class _Dumper:
         self._keeps_choices = keeps_choices
 
     def dump(self, value: Any, expected: tuple[type, ...] | None, depth: int) -> Any:
-        self._spend(2)
+        """Return ``value`` with each typed value in it replaced by a ``StoredObject``.
+
+        Inside a field, more is replaced, such as sets, paths and dicts with other keys than
+        strings. Outside, these are left to the codec, which treats them as in any other argument.
+        """
+        self._spend(_VALUE_BYTES)
+        # ``ObjectFields`` is the dict in which an upcast gets an object's fields.
         cls: Any = dict if type(value) is ObjectFields else type(value)
-        if cls is WrittenFloat:  # Pydantic passes it on to a field of any type.
+        # The decoder makes these floats, and Pydantic passes one on to a field of any type.
+        if cls is WrittenFloat:
             return float(value)
+        # In tests, freezegun replaces dates and datetimes with classes of its own.
         if cls in classes.SCALARS or cls.__module__ == "freezegun.api":
             return value if expected is None else _dump_scalar(value)
         check_depth(depth)
@@ -105,6 +115,7 @@ class _Dumper:
             raise SizeLimitExceeded(-self._bytes_left)
 
     def _dump_object(self, value: Any, expected: tuple[type, ...], depth: int) -> StoredObject:
+        """Store an enum member, an object with fields, a wrapped value, a mapping or a secret."""
         cls: Any = type(value)
         # ``unwrap`` reduces a set, a path or the like to the plain value that rebuilds it.
         unwrap = classes.find_unwrapper(cls)
@@ -115,6 +126,8 @@ class _Dumper:
         path, *parameters = self._finder.name(cls, expected)
         stored = StoredObject(path, parameters=parameters)
         if issubclass(cls, Enum):
+            # Loading goes by the name. It falls back on the value if the member has been renamed,
+            # or has no name. A value that is no string or integer is stored only in the last case.
             stored.member = value.name if value.name in cls.__members__ else _name_flags(value)
             is_simple = type(value.value) in {str, int}
             stored.value = value.value if is_simple or not stored.member else stored.member
@@ -127,13 +140,14 @@ class _Dumper:
                 [at_key(key, self.dump, each, expected, depth + 1) for each in (key, item)]
                 for key, item in value.items()
             ]
-        else:
+        else:  # Only Pydantic's secrets, such as ``SecretStr``, are left.
             stored.secret = self.dump(value.get_secret_value(), expected, depth)
         return stored
 
     def _dump_wrapped(
         self, value: Any, content: Any, expected: tuple[type, ...], depth: int
     ) -> Any:
+        """Dump a set, a path or the like as ``content``, from which its constructor rebuilds it."""
         dumped = self.dump(content, expected, depth)
         if isinstance(value, set | frozenset):  # A schedule needs the same text in each process.
             return sorted(dumped, key=repr)
@@ -145,19 +159,21 @@ class _Dumper:
         raise ValueRefused(f"this {type(value).__name__} would not come back the same")
 
     def _dump_state(self, value: Any, layout: Layout, stored: StoredObject, depth: int) -> None:
+        """Fill ``stored`` with the fields of ``value``, their checksums and other attributes."""
         state = layout.read(value)
         checksums = []
         stored.fields = {}
         stored.unset = state.unset
         for name, item in state.fields.items():
-            if (field := layout.fields.get(name)) is None:
+            if (field := layout.fields.get(name)) is None:  # The class does not declare it.
                 stored.fields[name] = at_key(name, self.dump, item, (), depth)
                 continue
             try:
                 stored.fields[name], checksum = at_key(
                     name, self._dump_field, item, field, layout, depth
                 )
-                checksums += [checksum] if checksum else []
+                if checksum:
+                    checksums += [checksum]
             except ValueRefused:
                 # A default such as msgspec.UNSET comes back without being stored.
                 if not (_is_sentinel(item) and _is_default(item, field, state)):
@@ -176,9 +192,11 @@ class _Dumper:
                 raise
             return data, ""
         # The codec would turn a subclass of ``str`` into a plain string, which Pydantic may avoid.
-        is_simplified = layout.pydantic_config is not None and _has_str_subclass(item)
-        data = _serialize_custom_type(item, field, layout) if is_simplified else _NOT_SERIALIZED
-        return (dumped, field.checksum) if data is _NOT_SERIALIZED else (data, "")
+        if layout.pydantic_config is not None and _has_str_subclass(item):
+            data = _serialize_custom_type(item, field, layout)
+            if data is not _NOT_SERIALIZED:
+                return data, ""
+        return dumped, field.checksum
 
 
 def _becomes_str(cls: type) -> bool:
@@ -191,7 +209,11 @@ def _has_str_subclass(value: object) -> bool:
 
 
 def _is_plain_dict(value: dict[Any, Any], *, is_in_field: bool) -> bool:
-    """Return whether a dict's keys are left to the codec, which takes only strings."""
+    """Return whether a dict's keys are left to the codec, which takes only strings.
+
+    Inside a field, any other key makes the dict an object. Outside, only a typed key does, which
+    means a member of an enum other than Django's choices.
+    """
     key_types = set(map(type, value))
     if is_in_field:
         return key_types <= {str}
@@ -199,6 +221,7 @@ def _is_plain_dict(value: dict[Any, Any], *, is_in_field: bool) -> bool:
 
 
 def _dump_scalar(value: Any) -> Any:
+    """Convert the two scalars that need it in a field: infinity, and a time in a Pydantic zone."""
     if type(value) is float and isinf(value):
         return StoredObject("float", value=str(value))
     if isinstance(value, datetime | time) and type(value.tzinfo).__name__ == "TzInfo":
@@ -224,7 +247,8 @@ def _is_default(value: object, field: Field, state: State) -> bool:
 
 def _serialize_custom_type(value: Any, field: Field, layout: Layout) -> Any:
     """Return a field as Pydantic serializes it, or ``_NOT_SERIALIZED`` if that loses data."""
-    # Inside such JSON, secrets would not be masked, and classes could not change safely.
+    # A field that may hold typed values does not qualify. Inside Pydantic's JSON, their secrets
+    # would not be masked, and their classes could not change safely.
     is_custom = not any(map(classes.is_typed_class, field.classes)) and Any not in field.classes
     config = layout.pydantic_config
     if config is not None and is_custom and type(value) is not sentinel:

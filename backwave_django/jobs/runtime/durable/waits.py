@@ -6,6 +6,9 @@ function from the top, and finds each wait by its name, with its original end ti
 
 A ``begin_*`` method returns a ``PendingWait``. If that is over, ``get_result_or_raise`` gives its
 result, and otherwise ``suspend`` ends the attempt. The jobs of a gather are its *parts*.
+
+Reaching a new wait counts as progress of the job, so it is saved with ``differs=True``. All other
+rows here are bookkeeping. To overwrite a row, a checkpoint must have that row's count of ``saves``.
 """
 
 import json
@@ -205,6 +208,7 @@ class DurableWaits:
         saved = self._begin_wait_step(WaitKind.GATHER, name, calls)
         wait = Wait(WaitKind.GATHER, name)
         if saved is None:
+            # A replayed gather does not read its iterator, so a new one would begin at its items.
             if self._unconsumed_iterators and not self._unconsumed_iterators.keys().isdisjoint(
                 find_source_iterators(calls)
             ):
@@ -271,7 +275,12 @@ class DurableWaits:
         return self._checkpoints.decode(value, where=f"event {wait.name!r}")
 
     def suspend(self, waits: Sequence[PendingWait]) -> Suspended:
-        """Save what the job waits for, and return the exception that ends its attempt."""
+        """Save what the job waits for, and return the exception that ends its attempt.
+
+        The admin's choices for events are saved too, and so is the job's progress, under the name
+        of the first wait, for ``_restore_progress``. The job is due again when the first timed wait
+        ends. A single gather needs no delay, because its unfinished parts hold the job back.
+        """
         checkpoints = self._checkpoints
         saved_waits = [_wait_with_slowest_gathered_job(pending) for pending in waits]
         values = encode_waits(saved_waits)
@@ -308,6 +317,7 @@ class DurableWaits:
     def _begin_wait_step(
         self, kind: WaitKind, name: str, calls: object = ()
     ) -> StoredCheckpoint | None:
+        """Check that the job may wait here. Return the saved wait in a replay, or else ``None``."""
         checkpoints = self._checkpoints
         checkpoints.begin_step(check_wait_name(name))
         if (call := current_remembered_call.get()) is not None:
@@ -385,7 +395,7 @@ class DurableWaits:
     def _resolve_end_time(self, option: str, value: object) -> datetime:
         if isinstance(value, datetime):
             return validate_instant(option, value)
-        # "The time that is left" is negative for a job that starts late.
+        # A job may pass ``deadline - now``, which is negative if the job has started late.
         duration = max(value, ZERO) if isinstance(value, timedelta) else value
         return self.now() + as_delay(duration, option=option)
 

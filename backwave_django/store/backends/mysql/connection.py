@@ -143,7 +143,8 @@ class MySQLPumpConnection(PumpConnection):
         )
         self._lease_duration = lease_duration
         self._cursor: Any = None
-        #: The error that may have ended the open transaction. Later statements would each commit.
+        #: The error that may have ended the open transaction. Later statements would each commit
+        #: on their own, so they raise this error instead, until the transaction is rolled back.
         self._transaction_error: Exception | None = None
         self.values: ValueConverter = MYSQL_CONVERTER
 
@@ -158,14 +159,15 @@ class MySQLPumpConnection(PumpConnection):
             statements.insert(0, f"SET wait_timeout = {self._max_wait_seconds}")
         elif text in {"COMMIT", "ROLLBACK"}:
             # A ROLLBACK clears an earlier error. A COMMIT keeps it, and so raises it below.
-            self._transaction_error = self._transaction_error if text == "COMMIT" else None
+            if text == "ROLLBACK":
+                self._transaction_error = None
             statements.append(f"SET wait_timeout = {_IDLE_TIMEOUT_SECONDS}")
 
         def send(cursor: Any) -> None:
             # ``_connect`` has noted on the cursor whether statements may share a round trip.
-            for sql in (
-                ["; ".join(statements)] if cursor.executemany_fallback == "multi" else statements
-            ):
+            may_join = cursor.executemany_fallback == "multi"
+            round_trips = ["; ".join(statements)] if may_join else statements
+            for sql in round_trips:
                 cursor.execute(sql)
                 cursor.nextset()
 
@@ -201,7 +203,7 @@ class MySQLPumpConnection(PumpConnection):
             self._call_with_cursor(lambda cursor: cursor.executemany(rendered.named, bound))
 
     def create_lock_connection(self) -> MySQLPumpConnection:
-        """Return a further connection."""
+        """Return a second connection with the same settings, for holding a lock."""
         return MySQLPumpConnection(self.using, self.database, lease_duration=self._lease_duration)
 
     def fileno(self) -> int:
@@ -280,7 +282,8 @@ class MySQLPumpConnection(PumpConnection):
         return cursor
 
 
-#: Limits waits and idleness in the rest of a job's transaction. These settings outlive it.
+#: Limits waits and idleness in the rest of a job's transaction. These settings outlive it, so the
+#: old values are kept in session variables, from which ``job_transaction`` restores them.
 SET_TIMEOUTS_SQL: Final = """
 SET @backwave_idle = COALESCE(@backwave_idle, @@wait_timeout),
   @backwave_wait = COALESCE(@backwave_wait, @@innodb_lock_wait_timeout),
@@ -354,6 +357,10 @@ def _raise_if_transaction_ends(connection: Any) -> Iterator[None]:
 
     The server does not say whether it has committed or rolled back. So this watches the statements.
     A rollback follows an error: a deadlock, or a lock timeout with ``innodb_rollback_on_timeout``.
+
+    A savepoint shows whether the transaction has ended, because it is lost then. The end counts as
+    a rollback if such an error was seen, and no statement that commits. Otherwise, this assumes the
+    worse case, and raises ``PartlyCommitted``.
     """
     has_committed = has_failed = False
 
@@ -371,9 +378,9 @@ def _raise_if_transaction_ends(connection: Any) -> Iterator[None]:
         with connection.execute_wrapper(watch_statement):
             yield
     except BaseException as error:
-        # The savepoint is lost when the transaction ends. If an error such as a deadlock explains
-        # that, and no statement has committed, the block's own exception is the right one.
-        if (has_committed or not has_failed) and _release_savepoint_or_find_it_lost(
+        # After a mere rollback, the block's own exception is the right one.
+        may_have_committed = has_committed or not has_failed
+        if may_have_committed and _release_savepoint_or_find_it_lost(
             connection, savepoint, default=has_committed
         ):
             raise PartlyCommitted(_EARLY_COMMIT_MESSAGE) from error
@@ -388,7 +395,7 @@ def _raise_if_transaction_ends(connection: Any) -> Iterator[None]:
 def _release_savepoint_or_find_it_lost(connection: Any, savepoint: str, *, default: bool) -> bool:
     """Release ``savepoint``, and return whether it was already gone.
 
-    Return ``default`` if the connection is lost.
+    Return ``default`` if that is unknown, because the connection is lost or gives another error.
     """
     if connection.connection is None:
         return default
