@@ -42,6 +42,7 @@ class RunJobForm(ActionForm):
         super().__init__(data, target=target, **kwargs)
         if target.admin_runnable_job_type is not None:
             self._job_type = target.admin_runnable_job_type
+            # Take the reason out and add it again, so that it comes after the arguments.
             reason = self.fields.pop("reason")
             self.fields |= {
                 _ARGUMENT_FIELD_PREFIX + name: field
@@ -59,7 +60,10 @@ class RunJobForm(ActionForm):
                     self.add_error(field.name, error)
 
     def _clean_argument(self, name: str, field: forms.BoundField) -> object:
+        """Return the argument for a field, or ``_DEFAULT``. Raises ``ValidationError``."""
         value = self.cleaned_data[field.name]
+        # A secret is blank when the form is shown again. If it is sent like that, the job must not
+        # silently run without the secret that the user had typed.
         if not field.data and name in self._read_names(_TYPED_SECRETS_FIELD):
             raise forms.ValidationError(_describe_forgotten_secret())
         has_default = (
@@ -76,12 +80,14 @@ class RunJobForm(ActionForm):
         return coerce_json_arguments(self._job_type, arguments, on_notes=self.notes.extend)[name]
 
     def _is_untouched(self, field: forms.BoundField) -> bool:
+        """Return whether a field was not submitted, or still has the value that was shown."""
         if field.field.widget.value_omitted_from_data(self.data, self.files, field.html_name):
             return True
         # The initial value of a bound field is as it was shown: without microseconds, for example.
         return not field.field.has_changed(field.initial, field.data)
 
     def _clean_empty_argument(self, name: str, field: forms.BoundField) -> str | None:
+        """Return ``None`` or ``""`` for an empty field, or raise if its parameter takes neither."""
         if accepts_none(self._job_type, name):
             return None
         if isinstance(field.field, TextField):
@@ -103,6 +109,7 @@ class RunJobForm(ActionForm):
 
     def prepare_to_show_again(self) -> None:
         """Ask again for the secrets that were typed, because the page never shows them."""
+        # Keep the earlier warnings about whitespace, so that the user gets each only once.
         for name in self._read_names(_NOTED_WHITESPACE_FIELD):
             self._remember_name(_NOTED_WHITESPACE_FIELD, name)
         for name, field in self._iter_arguments():
@@ -119,9 +126,11 @@ class RunJobForm(ActionForm):
                 yield name.removeprefix(_ARGUMENT_FIELD_PREFIX), self[name]
 
     def _read_names(self, hidden_field: str) -> list[str]:
+        """Return the parameter names that the browser has sent back in a hidden field."""
         return str(self.data.get(hidden_field, "")).split()
 
     def _remember_name(self, hidden_field: str, name: str) -> None:
+        """Add a parameter name to a hidden field of the page that is rendered next."""
         self.hidden[hidden_field] = " ".join(
             sorted({name, *self.hidden.get(hidden_field, "").split()})
         )

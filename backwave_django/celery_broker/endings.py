@@ -46,13 +46,15 @@ _UNSENT_RETRY_NOTE: Final = (
 def finish_attempt(attempt: TaskAttempt, message: Message, info: Any) -> str | None:
     """Send an attempt's held messages, and then raise its error or return a note.
 
-    ``info`` is the tracer's ``TraceInfo``, or ``None`` for a success.
+    ``info`` is the tracer's ``TraceInfo``, or ``None`` for a success. Its ``retval`` is the
+    exception that the task has raised. Only a task that has replaced itself has a note.
     """
     state = states.SUCCESS if info is None else info.state
     if state == states.REJECTED and info.retval.requeue:
         raise Snooze(0) from info.retval
     if state == states.RETRY:
         raise _end_with_retry(attempt, message, info.retval)
+    # The task has sent a retry, but has caught the ``Retry`` or has never raised it.
     if attempt.sent_retry is not None:
         raise _end_with_retry(attempt, message, attempt.sent_retry)
     if state in {states.FAILURE, states.REJECTED}:
@@ -71,13 +73,23 @@ def finish_attempt(attempt: TaskAttempt, message: Message, info: Any) -> str | N
 
 
 def _end_with_retry(attempt: TaskAttempt, message: Message, signal: Any) -> BaseException:
-    """Return the exception that ends an attempt whose task has raised ``signal``, a ``Retry``."""
-    # ``signal.exc`` is only a stand-in if the error cannot be pickled.
-    error = _find_cause(signal, given=next(iter(signal.args[1:]), signal.exc))
+    """Return the exception that ends an attempt whose task has raised ``signal``, a ``Retry``.
+
+    There are three cases:
+
+    1. The retry can be this job's next attempt. The exception schedules that attempt.
+    2. A retry was sent, but only as a new job. The exception cancels this job.
+    3. No retry was sent. The exception is the task's own error, with a note.
+    """
+    # Celery keeps the original error in ``args[1]``. If the error cannot be pickled, ``signal.exc``
+    # is only a stand-in for it.
+    given = signal.args[1] if len(signal.args) > 1 else signal.exc
+    error = _find_cause(signal, given=given)
     if (retry := take_retry(attempt)) is not None:
         _send_held_messages(attempt, is_final=False)
         return prepare_next_attempt(attempt, message, retry, error)
     _note_that_celery_knows(attempt)
+    # ``sig`` is the retry that ``Task.retry`` has published, unless the task ran eagerly.
     if attempt.held_messages or (signal.sig is not None and not signal.is_eager):
         attempt.commit_result_and_messages()
         return Cancelled("retried as another job")
@@ -86,11 +98,16 @@ def _end_with_retry(attempt: TaskAttempt, message: Message, signal: Any) -> Base
 
 
 def _send_held_messages(attempt: TaskAttempt, *, is_final: bool) -> None:
+    """Enqueue the held messages and the task's replacement, if there are any.
+
+    A job makes only one final commit. A failure is not final, because the job may run again.
+    """
     if attempt.held_messages or attempt.replacements:
         attempt.commit_result_and_messages(is_final=is_final)
 
 
 def _note_that_celery_knows(attempt: TaskAttempt) -> None:
+    """Tag the job, so that the end of this run is not reported to Celery a second time."""
     attempt.ctx.add_tags({HANDLED_RUN_TAG: attempt.ctx.lease_token})
 
 

@@ -83,6 +83,8 @@ class _PrimaryResultsRouter:
 
 
 def _make_internal_job_type(function: Callable[..., None], name: str) -> JobType[..., Any]:
+    """Return a job type for the integration's own work, in a queue that a worker group serves."""
+    # Invalid settings must not raise here, because this also runs while Django starts.
     served_queues = {"default"} if get_setting_problems() else get_config().queues
     queue = "default" if "default" in served_queues else min(served_queues)
     return JobType(function, Declaration(wire_name=name, queue=queue, priority=MAX_PRIORITY))

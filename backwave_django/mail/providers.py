@@ -45,7 +45,8 @@ _PERMANENT_REFUSAL_MESSAGE: Final = "the mail was refused permanently"
 def validate_anymail_payload(backend: Any, message: EmailMessage) -> None:
     """Let Anymail validate a message when it is enqueued.
 
-    This is skipped if a hook or a subclass may still change the message.
+    Anymail validates by building its request, which this does without sending it. That is skipped
+    for other backends, and if a ``pre_send`` receiver or a subclass may still change the message.
     """
     methods = (getattr(backend, name, None) for name in ("send_messages", "_send"))
     if not all(getattr(method, "__module__", "").startswith("anymail.") for method in methods):
@@ -57,9 +58,10 @@ def validate_anymail_payload(backend: Any, message: EmailMessage) -> None:
 
 
 def deliver_via_anymail(backend: Any, message: EmailMessage, replies: DeliveryStatuses) -> int:
-    """Send a mail through ``backend``, unless it is sent already.
+    """Send a mail through ``backend``, unless an earlier attempt has sent it to anybody.
 
-    Return 0 if that failed.
+    Like Django's ``send_messages``, return 0 if the backend has not sent it, and otherwise 1. Even
+    then, ``replies`` may have recipients who were refused or are waiting.
     """
     if not replies.in_states("sent"):
         return _send(backend, message, replies)
@@ -69,6 +71,7 @@ def deliver_via_anymail(backend: Any, message: EmailMessage, replies: DeliverySt
 
 
 def _send(backend: Any, message: EmailMessage, replies: DeliveryStatuses) -> int:
+    """Send the mail, add each recipient's status to ``replies``, and return the backend's count."""
     try:
         sent: int = backend.send_messages([message])
     except Exception as error:
@@ -80,6 +83,7 @@ def _send(backend: Any, message: EmailMessage, replies: DeliveryStatuses) -> int
         if any(reply.state == "sent" for reply in statuses.values()):
             logger.exception("an Anymail post_send receiver failed after the mail was sent")
         sent = 1
+    # Anymail sets this attribute on each message that it handles. Other backends do not.
     status = vars(message).get("anymail_status")
     # Anymail has handled the mail, but has neither sent it nor raised an error.
     if sent == 0 and status is not None and not backend.fail_silently:
@@ -123,7 +127,11 @@ def _means_sent(status: str, backend: Any, anymail_status: Any) -> bool:
 
 
 def _is_unknown_status_unsent(backend: Any, response: Any) -> bool:
-    """Return whether Anymail's status "unknown" means "not sent" for this provider's response."""
+    """Return whether Anymail's status "unknown" means "not sent" for this provider's response.
+
+    With Postmark it always does, and with SparkPost if no recipient was accepted. With any other
+    provider the mail counts as sent, so that a retry cannot send it twice.
+    """
     name = getattr(backend, "esp_name", None)
     if name != "SparkPost":
         return name == "Postmark"
@@ -136,6 +144,7 @@ def _is_unknown_status_unsent(backend: Any, response: Any) -> bool:
 def _http_status(message: EmailMessage) -> int | None:
     """Return the HTTP status of the provider's response, if Anymail has kept that."""
     response = getattr(vars(message).get("anymail_status"), "esp_response", None)
+    # For Amazon SES, Anymail keeps a dict in place of the HTTP response. That counts as 200.
     is_from_ses = isinstance(response, dict) and "ResponseMetadata" in response
     return HTTPStatus.OK if is_from_ses else getattr(response, "status_code", None)
 

@@ -132,6 +132,7 @@ class _VirtualTimeSignals(AttemptSignals):
         return ""
 
     async def asleep(self, seconds: float) -> str:
+        # Concurrent sleeps overlap, so each moves the time only as far as its own end.
         until = self._waited_seconds + seconds
         await asyncio.sleep(0)  # the job's other tasks run meanwhile, and may move the time
         return self.wait(max(0.0, until - self._waited_seconds))
@@ -217,6 +218,12 @@ class InlineAttemptRunner:
             return self._run_in_savepoints(job, pump_id)
 
     def _run_in_savepoints(self, job: LeasedJob, pump_id: UUID) -> tuple[e.Event, ...]:
+        """Run an attempt and then its ``on_commit`` callbacks, and return its events.
+
+        Each connection on which the test has a transaction gets a savepoint, so that a database
+        error in the job does not break that transaction. A failure that the test has planned
+        replaces the attempt.
+        """
         planned_errors = self.planned_failures.get(job.wire_name)
         if planned_errors:
             return (self._build_failure_event(job, planned_errors.pop(0)),)
@@ -230,6 +237,7 @@ class InlineAttemptRunner:
         )
         assignment.signals = _VirtualTimeSignals(job, partial(self._advance_time, assignment))
         self._advance_time(assignment, timedelta(0))  # jobs of the same claim may have waited
+        # Under a rate that jobs throttle by, this may move the time until the job can start.
         self._spender.count_start(job, partial(self._advance_time, assignment))
         in_transaction = [wrapper for wrapper in connections.all() if wrapper.in_atomic_block]
         savepoints = [_AttemptSavepoint(wrapper) for wrapper in in_transaction]
@@ -254,10 +262,13 @@ class InlineAttemptRunner:
             # In a worker, the job function would have raised this, unless an atomic step logs it.
             if isinstance(ended, e.AttemptSucceeded) and not is_from_atomic_step:
                 ended = self._build_failure_event(job, error)
+        # Store what the attempt has spent from its rates, now that no savepoint can undo it.
         self._spender.flush()
         self.deaths.annotate_errors(job, raised[earlier_errors:])
+        # The runner has caught Ctrl-C like any error of the job, but it should stop the test.
         if raised and isinstance(raised[-1], KeyboardInterrupt):
             raise raised.pop()
+        # If the harness simulates dying workers, a job's first success becomes a release.
         return (*events, self.deaths.lose_first_success(job, ended))
 
     def _run_commit_callbacks(self, job: LeasedJob) -> list[CallbackError]:
@@ -314,7 +325,8 @@ class InlineAttemptRunner:
 class _AttemptSavepoint:
     """A savepoint around one attempt in a test's transaction.
 
-    It notes whether the job writes.
+    It is also one of Django's execute wrappers, to note whether the job writes. A rollback is then
+    reported as an error only if it has lost something.
     """
 
     def __init__(self, wrapper: BaseDatabaseWrapper) -> None:

@@ -93,8 +93,9 @@ def describe_results(
 ) -> ActionMessage:
     """Return the message that counts an action's results.
 
-    A trial requeue takes only the first few jobs. ``waiting`` is the number of jobs that follow if
-    those succeed.
+    ``success_text`` is the sentence about the jobs that were changed. ``has_more`` means that
+    further jobs match, which this request has not reached. A trial requeue takes only the first few
+    jobs, and ``waiting`` is the number of jobs that follow if those succeed.
     """
     has_changed = any(each.result.changed for result in results for each in (result, *result.parts))
     if len(results) == 1 and results[0].detail and not has_changed:
@@ -108,6 +109,7 @@ def describe_results(
     dependents = operations.tally(operations.dependents_of(results))
     counted_texts = [(success_text, changed)] if changed else []
     counted_texts += [(_RESULT_MESSAGES[result], number) for result, number in counts.items()]
+    # Only a cancellation and a requeue reach dependents.
     of_dependents = (
         _CANCELLED_DEPENDENT_MESSAGES if action == "cancel" else _REQUEUED_DEPENDENT_MESSAGES
     )
@@ -127,11 +129,13 @@ def describe_results(
         texts.append(_("More jobs match: repeat the action to continue."))
     elif has_more:
         texts.append(_("More jobs match: narrow the filters to reach them."))
+    # After the rerun of a single job, the admin shows the new job next.
     new_job = results[0].rerun_as if len(results) == 1 else None
     return ActionMessage(" ".join(texts), changed=has_changed, key=str(new_job or ""))
 
 
 def _describe_gatherers(gatherers: GatherersSummary) -> Iterator[str]:
+    """Yield sentences about the gatherers that had failed because the requeued parts did."""
     if number := len(gatherers.requeued):
         text = ngettext(
             "Requeued %(count)s job that died of these parts.",
@@ -157,7 +161,11 @@ def mention_skipped_jobs(
     waiting: int,
     is_out_of_time: bool,
 ) -> ActionMessage:
-    """Add to a result the selected jobs that never reached the operation, with the reason."""
+    """Add to a result the selected jobs that never reached the operation, with the reason.
+
+    Nothing records why a job was skipped, so the reason is the one that is typical of ``action``.
+    The ``waiting`` jobs of a trial requeue do not count, because the message already has them.
+    """
     answered = {each.job_id for job in results for each in (job, *job.dependents, *job.parts)}
     number = len(set(target.job_ids) - answered) - waiting
     if number <= 0 or not results:
@@ -182,7 +190,7 @@ def mention_dropped_jobs(message: ActionMessage, target: JobSelection) -> Action
         "%(count)s counted jobs no longer match the filters, or have changed their state.",
         number,
     )
-    if target.selection is None:
+    if target.selection is None:  # The jobs were chosen by ID, so they can only have been deleted.
         text = _RESULT_MESSAGES[ActionResult.GONE](number)
     return replace(message, text=f"{message.text} {format_count(text, number)}")
 

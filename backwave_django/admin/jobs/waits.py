@@ -30,6 +30,7 @@ lazy from backwave_django.monitor.redaction import collect_secrets
 
 
 def _pending_wait_names(target: JobSelection, *kinds: WaitKind) -> list[str]:
+    """Return the job's waits of these kinds, without events that have come or timed out."""
     waits = [wait for wait in monitor.get_open_waits(target.jobs[0]) if wait.kind in kinds]
     return [
         wait.name
@@ -75,7 +76,10 @@ class _WaitForm(ActionForm):
         self.fields["name"].widget = forms.Select(choices=choices)
 
     def clean_name(self) -> str:
-        """Raise ``ValidationError`` if an operator has already decided this wait."""
+        """Raise ``ValidationError`` if an operator has ended this wait, or no wait is left.
+
+        Any other wrong name passes here. ``_find_pending_wait`` refuses it, and lists valid ones.
+        """
         name: str = self.cleaned_data["name"]
         pending = _pending_wait_names(self._target, WaitKind.SNOOZE, WaitKind.EVENT)
         if name in pending:
@@ -89,6 +93,7 @@ class _WaitForm(ActionForm):
         return name
 
     def _describe_earlier_decision(self, name: str) -> str:
+        """Return who has sent this event or ended this wait, by the audit log, or ``""``."""
         changes = filter_changes(target_kind="job", target=str(self._target.jobs[0].pk))
         for entry in changes.filter(action__in=["send_event", "end_wait"]):
             if name in {entry.after.get("event"), entry.after.get("wait")}:
@@ -125,6 +130,7 @@ class SendEventForm(_WaitForm):
         ]
         if not self._choices:
             del self.fields["choice"]
+        # If every event has choices, the user never types a value.
         if len(self._choices) == len(names):
             del self.fields["value"]
 

@@ -46,7 +46,11 @@ _UPSERTS: Final = {"update_or_create", "get_or_create", "bulk_update", "update"}
 
 
 def find_lost_totals(source: FunctionSource) -> Iterator[Mistake]:
-    """Yield each variable that would lack the chunks of earlier attempts."""
+    """Yield each variable that would lack the chunks of earlier attempts.
+
+    A variable that has a start value before a loop of chunks is reported if it grows in that loop
+    (``_find_growth``), and is then returned, saved or sent (``_reaches_result``).
+    """
     accumulators: list[str] = []
     for index, statement in enumerate(source.statements):
         accumulators += [
@@ -58,7 +62,7 @@ def find_lost_totals(source: FunctionSource) -> Iterator[Mistake]:
             line = _find_growth(source, statement, name)
             may_be_cache = _is_searched(statement, name)
             # Inside the loop, a dict or a set may only hold the values of the current chunk.
-            counts_in_loop = not may_be_cache and not _has_keys(statement, name)
+            counts_in_loop = not may_be_cache and not _is_filled_by_key(statement, name)
             first_reader = index if counts_in_loop else index + 1
             readers = source.statements[first_reader:]
             if line and _reaches_result(source, readers, name, may_be_cache=may_be_cache):
@@ -88,6 +92,7 @@ def _is_start_value(source: FunctionSource, value: ast.expr) -> bool:
 
 
 def _is_constant(node: ast.expr) -> bool:
+    """Return whether a node is a literal. An f-string counts as one."""
     return isinstance(node, ast.Constant | ast.JoinedStr)
 
 
@@ -95,10 +100,11 @@ def _is_searched(loop: ast.For, name: str) -> bool:
     """Return whether a loop looks anything up in a collection, other than to add to that entry."""
     additions = {part for node in ast.walk(loop) if _grows(node, name) for part in ast.walk(node)}
     for node in ast.walk(loop):
+        # A lookup is ``x in name``, ``y = name.setdefault(...)``, ``name[x]`` or ``name.get(x)``.
         if isinstance(node, ast.Compare) and isinstance(node.ops[0], ast.In | ast.NotIn):
             is_search = ast.unparse(node.comparators[0]) == name
         elif isinstance(node, ast.Assign):
-            is_search = _grows(node.value, name)  # That is a ``setdefault()``.
+            is_search = _grows(node.value, name)
         else:
             is_search = _is_lookup(node) and _find_root(node) == name and node not in additions
         if is_search:
@@ -106,7 +112,7 @@ def _is_searched(loop: ast.For, name: str) -> bool:
     return False
 
 
-def _has_keys(loop: ast.For, name: str) -> bool:
+def _is_filled_by_key(loop: ast.For, name: str) -> bool:
     """Return whether a loop fills a collection like a dict or a set, instead of appending to it."""
     return any(
         _grows(node, name) and get_method_name(node) not in {"append", "extend"}
@@ -131,6 +137,7 @@ def _find_growth(source: FunctionSource, loop: ast.For, name: str) -> int | None
     """Return the line in which a loop adds to a variable, if nothing else changes that variable."""
     in_loop = set(walk_scope(loop))
     rebindings = [node for node in in_loop if isinstance(node, ast.stmt) and _adds_to(node, name)]
+    # ``bindings`` counts all assignments to the name. The one extra is that of the start value.
     if source.bindings[name] != len(rebindings) + 1:
         return None
     lines = [node.lineno for node in rebindings]
@@ -146,7 +153,10 @@ def _find_growth(source: FunctionSource, loop: ast.For, name: str) -> int | None
 
 
 def _may_fill_before(loop: ast.For, node: ast.AST, name: str) -> bool:
-    """Return whether a node hands a variable to a function before the loop."""
+    """Return whether a node hands a variable to a function before the loop.
+
+    That function could load what earlier attempts have done. ``progress()`` only reports a value.
+    """
     if (
         not isinstance(node, ast.Call)
         or node.lineno >= loop.lineno
@@ -157,7 +167,11 @@ def _may_fill_before(loop: ast.For, node: ast.AST, name: str) -> bool:
 
 
 def _overwrites_field(loop: ast.For, node: ast.AST, name: str) -> bool:
-    """Return whether a node only replaces a fixed entry of a dict, such as a request's header."""
+    """Return whether a node only replaces a fixed entry of a dict, such as a request's header.
+
+    ``headers["page"] = page`` loses nothing when the job resumes. But an entry does accumulate if
+    its value uses the dict itself, or a variable that the loop adds to.
+    """
     if isinstance(node, ast.Assign) and isinstance(target := node.targets[0], ast.Subscript):
         is_fixed = isinstance(target.value, ast.Name) and isinstance(target.slice, ast.Constant)
         values = [node.value]
@@ -185,10 +199,12 @@ def _grows(node: ast.AST, name: str) -> TypeGuard[ast.Call | ast.stmt]:
 
 
 def _is_entry(node: ast.AST) -> bool:
+    """Return whether a node is a single entry, such as ``a[b]``, and not a slice."""
     return isinstance(node, ast.Subscript) and not isinstance(node.slice, ast.Slice)
 
 
 def _shrinks(node: ast.AST, name: str) -> bool:
+    """Return whether a node removes entries, as from a buffer that the loop flushes."""
     if isinstance(node, ast.Call):
         return (
             get_method_name(node) in _SHRINKING_METHODS and _find_root(get_receiver(node)) == name
@@ -200,6 +216,7 @@ def _shrinks(node: ast.AST, name: str) -> bool:
 
 
 def _adds_to(statement: ast.stmt, name: str) -> bool:
+    """Return whether a statement has a form like ``name += x`` or ``name = name + x``."""
     if isinstance(statement, ast.AugAssign):
         is_addition = isinstance(statement.op, ast.Add | ast.Sub | ast.BitOr)
         return is_addition and ast.unparse(statement.target) == name
@@ -213,6 +230,9 @@ def _reaches_result(
     source: FunctionSource, statements: list[ast.stmt], name: str, *, may_be_cache: bool
 ) -> bool:
     """Return whether a variable, or one that is computed from it, is returned, saved or sent."""
+    # ``names`` grows by each variable that is computed from one in it, and ``depends`` sees the
+    # additions. A variable that is assigned more than once is left out, because it may have another
+    # value by the time it is used.
     names = {name}
     depends = partial(_depends_on, names=names, cache=name if may_be_cache else None)
     for statement in statements:
@@ -252,6 +272,7 @@ def _is_saved(source: FunctionSource, target: ast.expr) -> bool:
 
 
 def _saves_arguments(source: FunctionSource, call: ast.Call) -> bool:
+    """Return whether a call passes its arguments to a job, a mail or the database."""
     method = get_method_name(call)
     is_gather = call in source.find_steps(call, {"gather"})
     if (
@@ -265,7 +286,10 @@ def _saves_arguments(source: FunctionSource, call: ast.Call) -> bool:
 
 
 def _depends_on(node: ast.AST, *, names: Collection[str], cache: str | None) -> bool:
-    """Return whether an expression would be wrong if ``names`` lacked the finished chunks."""
+    """Return whether an expression would be wrong if ``names`` lacked the finished chunks.
+
+    ``cache`` is the collection that may only be a cache, if any. Lookups in it do not count.
+    """
     depends = partial(_depends_on, names=names, cache=cache)
     if isinstance(node, ast.Name):
         return node.id in names

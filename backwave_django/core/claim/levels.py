@@ -9,6 +9,10 @@ means reading their first jobs. Then it locks their limit keys, and leases the j
 is capacity. Subqueues that might starve *reserve* the next free slot of the key that blocks them.
 
 To *measure* a key is to read its limit and its use. The claim's *ledger* has the results.
+
+A subqueue is *locked* if its job could not be leased, and the search then passes over it. It is
+*forgotten* if the pump has dropped its head to save memory. A key is *contested* if the jobs of
+another queue fill it. The *plain* subqueue has the jobs without a limit key or a share.
 """
 
 from collections import Counter
@@ -87,10 +91,13 @@ class LevelSearch:
         Return false if the search has passed over so many subqueues that its pump should send its
         heartbeats first. The next search continues where this one has stopped.
         """
+        # The survey says whether there are plain jobs, but not where the first one is.
         if self.level.has_plain:
             self._backlog.add({self.level.plain_subqueue: FIRST_POSITION})
         else:
             self._backlog.remove(self.level.plain_subqueue)
+        # A pump's first search begins its turns at an offset, so that pumps which end after a few
+        # jobs do not all serve the same shares.
         if self.memory.searched_at is None and self.claim.request.turn_offset:
             self._backlog.offset_turns(self.claim.request.turn_offset)
         self._pass_over_jobs_to_rekey()
@@ -99,10 +106,12 @@ class LevelSearch:
         while not is_done and self._passed_over < self.claim.tuning.page:
             queue_free = self.ledger.free_slots_for(self.level.plain_subqueue, self.queue_keys)
             job_count = min(size - len(self.leased), queue_free)
+            # The search is done if it may lease no more jobs, or can find no more.
             self.has_run_out = bool(job_count) and not self._try_advance_search(job_count)
             is_done = self.has_run_out or not job_count
         if not self._has_reserved:
             self._try_reserve_for_starving()
+        # Note when the keys that still block may open, so that later claims know which to measure.
         for key in self.blockers.keys() & self._backlog.blocked.keys():
             self._backlog.openings.record_capacity(key, self.ledger.capacities[key])
         self._schedule_contested_key_retry()
@@ -151,21 +160,23 @@ class LevelSearch:
             return
         if memory.contested_since is None or self.leased:
             memory.contested_since = now
+        # Waiting for as long as the key has been contested doubles the delay each time.
         memory.retry_at = now + max(now - memory.contested_since, _FIRST_CONTESTED_RETRY_DELAY)
 
     def _try_advance_search(self, job_count: int) -> bool:
         """Take the next step that may lead to a start.
 
-        Return false if nothing is left to do.
+        It inspects the candidates that are new, or else leases the jobs of the inspected ones, or
+        else looks for more candidates. Return false if nothing is left to do.
         """
         heads = self._select_candidate_subqueues(job_count)
         inspected = [head for head in heads if head.subqueue in self._first_jobs]
-        # Inspect the new candidates, unless there have been many inspections in a row and some
-        # candidates could already start.
+        # Stop inspecting after many inspections in a row, if some candidates could already start.
         has_inspected_enough = inspected and self._inspections >= _MAX_CONSECUTIVE_INSPECTIONS
         if len(inspected) < len(heads) and not has_inspected_enough:
             # Another inspection in a row means that many subqueues are empty or blocked, as they
-            # are when other pumps serve the level too. So each one looks further ahead.
+            # are when other pumps serve the level too. So each one looks further ahead: it takes
+            # 1, 4, 16 and so on times as many subqueues as there are jobs to start.
             extra = min(job_count * (4**self._inspections - 1), self.claim.tuning.lookahead)
             self._inspections += 1
             heads += self._next_round_robin_subqueues(job_count, extra) if extra else []
@@ -181,9 +192,10 @@ class LevelSearch:
         return True
 
     def _try_find_more_candidates(self) -> bool:
-        # The claim that does the housekeeping reads a large level again anyway.
+        """Read more of the level, or else reserve slots. Return whether either has helped."""
+        # A claim that has jobs to start, and may do no housekeeping, reads no further in a large
+        # level. The claim that does the housekeeping reads such a level again anyway.
         is_resting = self.claim.request.housekeeping is Housekeeping.NONE
-        # So a claim that may do none, and has jobs to start, reads no further in a large level.
         is_in_hurry = is_resting and self.leased and self.memory.discovery.is_large
         return (not is_in_hurry and self.reader.try_read_more()) or (
             not self._has_reserved and self._try_reserve_for_starving()
@@ -206,6 +218,8 @@ class LevelSearch:
         # These keys have capacity again. Those with the most waiting subqueues come first.
         opened = sorted(filter(free.get, keys), key=lambda key: -len(blocked[key]))
         # Subqueues stay behind a key that is too small for them all, to keep their order there.
+        # They still get its free slots, through ``_next_round_robin_subqueues``. That visits each
+        # such key at every step, so only ``small_page`` keys are treated like this.
         too_small = (key for key in opened if free[key] < len(blocked[key]))
         still_blocking = set(islice(too_small, self.claim.tuning.small_page))
         for key in keys:
@@ -217,7 +231,7 @@ class LevelSearch:
         was_blocked_by = head.blocked_by
         if key := self._backlog.block_if_full(head, self.ledger):
             self.blockers[key] = None
-            self._passed_over += key != was_blocked_by
+            self._passed_over += key != was_blocked_by  # Count it only if this key is a new one.
         return key is not None
 
     # Choosing and starting jobs
@@ -240,7 +254,11 @@ class LevelSearch:
         return list(dict.fromkeys(heads))
 
     def _next_round_robin_subqueues(self, job_count: int, extra: int = 0) -> list[SubqueueHead]:
-        """Return the first of the ready subqueues, and of those behind each key that is open."""
+        """Return the first of the ready subqueues, and of those behind each key that is open.
+
+        Each of these groups supplies enough subqueues for the ``job_count`` jobs, as far as its key
+        has capacity, and ``extra`` more to look ahead.
+        """
         backlog = self._backlog
         skip = self.memory.locked_heads
         heads = backlog.ready.next_candidates(
@@ -287,6 +305,7 @@ class LevelSearch:
             )
 
     def _block_subqueues_at_limit(self, heads: Sequence[SubqueueHead]) -> None:
+        """Measure the keys of these subqueues, and block those that have a full one."""
         self.ledger.load_capacities(key for head in heads for key in head.keys)
         for head in heads:
             self._block_if_full(head)
@@ -297,6 +316,7 @@ class LevelSearch:
         queue_keys = self.queue_keys
         plan = list(islice(plan_starts(self._backlog, heads, self._first_jobs, ledger), job_count))
         ledger.lock([(*queue_keys, *start.keys) for start in plan])
+        # Locking has measured the keys again, so drop the starts that no longer fit.
         budget = CapacityBudget(ledger)
         plan = [
             start
@@ -334,6 +354,7 @@ class LevelSearch:
             order.record_start(head)
             for other in orders:
                 other.end_turn(subqueue.share)
+            # From the first start on, the turns that are really owed replace those of the offset.
             backlog.owed_at_first = NO_OWED_TURNS
             backlog.owed_turns[subqueue.share] = owed
             if not any(owed):
@@ -342,6 +363,8 @@ class LevelSearch:
                 backlog.forgotten.overtaken_by += 1
             self.served.add(subqueue)
             backlog.clear_wait_history(head)
+            # If the jobs that were read are used up, a truncated subqueue is inspected again later.
+            # Any other is now empty.
             if remaining_jobs := self._first_jobs.pop(subqueue)[1:]:
                 self._first_jobs[subqueue] = remaining_jobs
                 order.set_oldest_job_position(head, remaining_jobs[0])
@@ -372,13 +395,16 @@ class LevelSearch:
         return [heads[each] for each in owners if each in heads]
 
     def _iter_reservation_owners(self) -> Iterator[Subqueue]:
+        """Yield the subqueues, of any level, that have reserved a slot of a blocking key."""
         reservations = (self.ledger.capacities[key].reservation for key in self.blockers)
         return (each.waiter.subqueue for each in reservations if each)
 
     def _try_reserve_for_starving(self) -> bool:
         """Reserve slots for subqueues that might starve.
 
-        Return whether a reservation has changed.
+        A blocked subqueue might starve if it needs several keys, which may never be free together,
+        or if another queue takes each slot that becomes free. The subqueues that already have a
+        reservation renew it. Return whether a reservation has changed.
         """
         self._has_reserved = True
         backlog = self._backlog
@@ -388,6 +414,7 @@ class LevelSearch:
             backlog.heads[subqueue]
             for subqueue in islice(backlog.starving, _MAX_STARVING_SUBQUEUES_PER_CLAIM)
         ]
+        # Add the next subqueue behind each key, unless another claim has locked that key.
         for key in self.blockers:
             if key in backlog.blocked and key not in self.ledger.busy:
                 head = backlog.blocked[key].next
@@ -401,6 +428,7 @@ class LevelSearch:
             self._read_first_jobs(dict.fromkeys(heads), load_capacities=False)
         heads = [head for head in heads if head.subqueue in self._first_jobs]
         self._block_subqueues_at_limit(heads)
+        # Only a subqueue that is still blocked needs a reservation.
         waiters = [
             head
             for head in heads
@@ -409,12 +437,16 @@ class LevelSearch:
         ]
         due_since = {head.subqueue: head.first.due_at for head in waiters}
         since_last_search = self.claim.now - (self.memory.searched_at or self.claim.now)
+        # A reservation should last until the next search renews it. Allow twice the time since the
+        # last one, because a pump without a free slot searches rarely.
         next_claim_within = min(2 * since_last_search, self.claim.request.lease_duration)
         has_changed = bool(due_since) and self.ledger.try_reserve_slots(
             due_since, next_claim_within=next_claim_within
         )
         if has_changed:
             self.memory.contested_since = None
+        # Later searches find a reservation through the key that blocks its subqueue. One with
+        # several keys may be blocked by a key that it has not reserved, so remember it.
         for head in waiters:
             reservations = (capacities[key].reservation for key in head.keys)
             if len(head.keys) > 1 and any(

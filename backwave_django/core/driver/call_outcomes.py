@@ -57,7 +57,11 @@ class _Streak(Struct):
         return len(self.failed_alone) >= _FAILURES_ALONE_IN_OUTAGE
 
     def align_retry(self, outcome: Outcome) -> Outcome:
-        """Give a retry the due time of the previous one if that is close, so that they merge."""
+        """Give a retry the due time of the previous one if that is close, so that they merge.
+
+        Jobs that are due together can share a call again. A time is close if it differs by at most
+        a quarter of the retry's delay.
+        """
         if outcome.due_at is None:
             return outcome
         tolerance = (outcome.due_at - outcome.finished_at) / 4
@@ -81,6 +85,7 @@ class CallJudge:
         """
         if outcome.kind is OutcomeKind.SUCCEEDED:
             self.record_success(call)
+        # A function that asks for a later retry blames no item, so its call is not narrowed down.
         if isinstance(event, e.AttemptFailed) and event.is_retry_request:
             outcomes = _retry_together(call.jobs, outcome) if call.followers else [outcome]
         elif not _is_failure(outcome):
@@ -122,8 +127,9 @@ class CallJudge:
         if streak and streak.is_outage:
             outcomes = _retry_together(tuple(others), streak.align_retry(outcome), is_outage=True)
         else:
-            half = (sum(job.batch_items or 1 for job in others) + 1) // 2
+            half = (sum(job.batch_items or 1 for job in others) + 1) // 2  # Rounded up.
             outcomes = [_give_back(job, outcome, max_items=half) for job in others]
+        # The outcomes keep the order of the jobs, so the first one is the leader's.
         outcomes.insert(index, _give_back(probe, outcome, max_items=1))
         return outcomes
 
@@ -168,6 +174,7 @@ def _apply_own_ends(
 def _decide_own_outcome(
     job: LeasedJob, end: e.OwnEnd, call: LeasedJob, *, now: datetime
 ) -> Outcome:
+    """Return the outcome that one job's own ``end`` would give it if it had run alone."""
     # With the leader's ID, jobs that have failed together get the same jitter, and merge again.
     outcome = decide_outcome(end, job=job._replace(job_id=call.job_id), signalled=None, now=now)
     outcome = outcome._replace(job_id=job.job_id, leader=call.job_id if call.followers else None)
@@ -238,10 +245,15 @@ def _add_evidence_of_call(own: Outcome, call: LeasedJob, of_call: Outcome) -> Ou
 
 
 def _digest_of(job: LeasedJob) -> str:
+    """Return the part of a job's batch key that stays the same when its calls shrink."""
     return BatchKey.decode(job.batch_key or "").digest
 
 
 def _key_for(job: LeasedJob, *, max_items: int | None) -> str | None:
-    """Return the job's key for calls of ``max_items``, or ``None`` if it has that already."""
+    """Return the ``batch_key`` for an outcome that limits the job's next calls to ``max_items``.
+
+    A ``max_items`` of ``None`` means the full size. If the job already has that key, the result is
+    ``None``, with which an outcome leaves the key unchanged.
+    """
     key = job.batch_key and with_max_items(job.batch_key, max_items)
     return None if key == job.batch_key else key

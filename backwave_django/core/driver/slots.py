@@ -48,8 +48,10 @@ class RunningAttempt(Struct):
     job: LeasedJob
     started_at: datetime
     timeout_at: datetime | None = None
+    #: Why the function was last asked to stop, if it was.
     signalled: CancelReason | None = None
     discarded: bool = False
+    #: After a timeout, when the slot goes to another job if the function is still running.
     replace_at: datetime | None = None
     #: The timeout of a held-back job, until its start is known.
     unstarted_timeout: timedelta | None = None
@@ -160,7 +162,10 @@ class HeldLeases:
                 )
 
     def count_free_slots(self, *, leaving: int = 0, reserved: int = 0) -> int:
-        """Return the free slots, counting ``leaving`` outcomes as recorded, less ``reserved``.
+        """Return how many jobs the pump has room to claim.
+
+        ``leaving`` is the number of buffered outcomes that are reported just before the claim, and
+        so free their slots. ``reserved`` slots are set aside for claims that are still unanswered.
 
         An unrecorded outcome keeps its slot, so the pump claims nothing more while the database is
         down. Up to ``pool_size`` outcomes whose rows another transaction has locked take no slot,
@@ -205,8 +210,13 @@ class HeldLeases:
         return tuple(outcomes)
 
     def end_reported(self, rows: Iterable[ReportedOutcome]) -> None:
-        """Forget the reported outcomes, except those whose rows were locked."""
-        of_calls: dict[UUID, Outcome] = {}
+        """Forget the reported outcomes, except those whose rows were locked.
+
+        A call is buffered as the one outcome of its leader, but the store answers for each of its
+        jobs, the leader first. The leader's row ends the call. Each of its jobs whose row was
+        locked then waits in ``busy`` with an outcome of its own.
+        """
+        of_calls: dict[UUID, Outcome] = {}  # The outcome of each job of those calls, by its lease.
         for row in rows:
             outcome = self.buffered.pop(row.lease_id, None) or self.busy.pop(row.lease_id, None)
             if outcome is not None and self.calls:
@@ -413,7 +423,7 @@ class Slots:
         self._held.pop_running(lease_id)
 
     def update_failure_counts(self, lease_id: UUID, *, failure_counts: FailureCounts) -> None:
-        """Update a running job's failure counts."""
+        """Give a running job the failure counts that it has stored by saving progress."""
         attempt = self._held.running.get(lease_id)
         if attempt is not None:
             attempt.job = attempt.job._replace(**failure_counts._asdict())
@@ -421,7 +431,8 @@ class Slots:
     def release_running_attempts(self, *, now: datetime) -> None:
         """Release the leases of the running attempts, and discard their later results.
 
-        The leases of exclusive jobs are left to expire instead.
+        The leases of exclusive jobs are left to expire instead. Their functions may still be
+        running, and a release would let the next job start beside them.
         """
         left = self._held.left_to_expire
         for lease_id, withheld in self._held.withheld.items():
@@ -459,11 +470,13 @@ class Slots:
                 commands += self._time_out_attempt(attempt, now=now)
             self._schedule_timeout_check(attempt.timeout_at)
             self._schedule_timeout_check(attempt.replace_at)
+            # A held-back job may begin at any moment, so check again after a whole timeout.
             if attempt.unstarted_timeout is not None:
                 self._schedule_timeout_check(now + attempt.unstarted_timeout)
         return (*commands, *self._stop_withholding_overdue(now=now))
 
     def _stop_withholding_overdue(self, *, now: datetime) -> Iterator[c.WarnOfOverlap]:
+        """Report the timeouts whose functions have not ended in time, and warn of each."""
         for lease_id, withheld in tuple(self._held.withheld.items()):
             if now < withheld.until:
                 self._schedule_timeout_check(withheld.until)
@@ -514,6 +527,11 @@ class Slots:
                 attempt.replace_at += delta
 
     def _time_out_attempt(self, attempt: RunningAttempt, *, now: datetime) -> tuple[c.Command, ...]:
+        """Ask an overdue attempt to stop, decide its outcome, and return the commands for the pump.
+
+        It gets no outcome if it has committed, or if its result is already being discarded. If its
+        function never began, it is released. Otherwise the outcome is a timeout, which is withheld.
+        """
         job = attempt.job
         attempt.timeout_at = None
         attempt.replace_at = now + TIMEOUT_GRACE_PERIOD

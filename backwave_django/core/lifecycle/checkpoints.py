@@ -235,6 +235,10 @@ def checkpoints_to_delete_from_step(
 ) -> tuple[int, list[str]]:
     """Return which checkpoints a requeue from step ``name`` deletes: from an ID on, and by name.
 
+    The ID is usually that of the step's first checkpoint. The names cover what must go whatever its
+    ID: the notes on what the job is waiting for, the step's event and its end, and the waits for
+    events that began with the step or later.
+
     If the step is a wait that timed out, the ID is that of the timeout. Calls, sleeps and gathers
     that began during the wait stay, because they do not depend on that timeout.
     """
@@ -252,6 +256,7 @@ def checkpoints_to_delete_from_step(
         event_key(name),
         ReplayMarker.OVER.key(name),
     ]
+    # ``id_by_name`` has an event only if the job itself has saved it, which marks a timeout.
     return max(first_id, id_by_name.get(event_key(name), first_id)), names
 
 
@@ -259,7 +264,8 @@ def find_unused_gather_snapshots(kept: Sequence[StoredCheckpoint]) -> dict[str, 
     """Return the names of the snapshots that no step or position in ``kept`` has followed.
 
     A snapshot is saved just before the next step, and is only needed while that step stays. The
-    keys of the result are the checkpoint names of the gathers.
+    keys of the result are the checkpoint names of the gathers. After a requeue from a step, the
+    store deletes these snapshots, so that the job sees the parts that an operator has repaired.
     """
     by_name = {row.name: row for row in kept}
     bookkeeping = {ValueKind.WAITING, ValueKind.INPUT, ReplayMarker.PARTS, ReplayMarker.OVER}
@@ -275,6 +281,7 @@ def find_unused_gather_snapshots(kept: Sequence[StoredCheckpoint]) -> dict[str, 
         # A snapshot is stored in pieces, which are numbered from 1.
         keys = (ReplayMarker.PARTS.key(subject, number) for number in count(1))
         names = list(takewhile(lambda key: key in by_name, keys))
+        # The snapshot is unused if it is newer than every step and every overwritten position.
         if (
             names
             and (first := by_name[names[0]]).id > last_step_id
@@ -298,7 +305,8 @@ def requeue_from_step_problem(name: str, saved: Sequence[StoredCheckpoint]) -> s
     )
     if step is None:
         return f"the job has saved no step {name!r}"
-    # A position is overwritten, so the one from before the step is gone.
+    # A position is overwritten in place, and keeps its ID. If it was first saved before the step
+    # and again after it, the position that the step started from is gone.
     for row in saved:
         is_later = (row.run, row.saved_at) > (step.run, step.saved_at)
         if row.name == POSITION_CHECKPOINT and row.id < step.id and is_later:
@@ -417,7 +425,9 @@ class FailureCountTracker(Struct, frozen=True):
     def counts_to_store(self, written: FailureCountTracker) -> FailureCounts | None:
         """Return the failure counts to store, given the tracker that was last ``written``.
 
-        Return ``None`` if they have not changed since ``written``.
+        The first changed value resets the counts. If the job then saves the old values again, it
+        has made no progress after all, and gets the counts from ``before`` back. The result is
+        ``None`` if the stored counts are still right.
         """
         if bool(self.changed) == bool(written.changed):
             return None

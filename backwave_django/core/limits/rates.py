@@ -119,7 +119,8 @@ class Rate(Struct, frozen=True, tag=True):
             raise InvalidOption("rate", text, error.hint) from None
         if not (strict or match["strict"]):
             return rate
-        # Other conversions keep the average, but allow more starts in the period that was written.
+        # Only a rate below 1 may be converted, as 0.5/s is to 1/2 seconds. Other conversions keep
+        # the average, but allow more starts in the period that was written.
         if rate.number != max(number, 1):
             hint = f'a strict rate counts whole starts in whole seconds: round it, or use "{rate}"'
             raise InvalidOption("rate", text, hint)
@@ -152,6 +153,7 @@ class Rate(Struct, frozen=True, tag=True):
 
     def next_token_at(self, full_at: datetime | None, *, now: datetime) -> datetime:
         """Return the earliest next start, if the rate's allowance is full at ``full_at``."""
+        # The bucket has one token once only the other ``number - 1`` are missing.
         wait = self._time_until_full(full_at, now) - (self.number - 1) * self.interval
         return now + max(wait, ZERO)
 
@@ -178,6 +180,7 @@ def _build_integer_rate(number: Fraction, count: Fraction, unit: timedelta) -> R
         return Rate(int(number), int(count), _UNIT_NAME_BY_LENGTH[unit])
     starts = number
     seconds = count * Fraction(unit // _MICROSECOND, _UNIT_LENGTHS["second"] // _MICROSECOND)
+    # Reduce starts per second to lowest terms: 0.5 per 1 s becomes 1 per 2 s.
     if seconds and (starts.denominator > 1 or seconds.denominator > 1):
         starts, seconds = map(Fraction, (starts / seconds).as_integer_ratio())
     if starts > _MAX_BURST_FACTOR * ceil(number):

@@ -93,7 +93,13 @@ def share_attempt_secrets(secrets: JobSecrets, job: LeasedJob) -> JobSecrets:
 class JobSecrets:
     """The secrets in one job's arguments: the declared ones, and those that are masked by name.
 
-    The payload is read only when it is needed.
+    There are three sets of strings to mask, for three kinds of text:
+
+    - ``_masked_when_stored`` has the declared secrets.
+    - ``masked_when_cut`` adds the long guessed ones, for a text that is stored only in part.
+    - ``_masked_when_shown`` has the declared secrets and all guessed ones.
+
+    Steps add their secrets to these. The payload is read only when it is needed.
     """
 
     def __init__(self, wire_name: str, payload: str) -> None:
@@ -123,10 +129,13 @@ class JobSecrets:
         return {*self._declared_forms, *self._guessed_forms}
 
     def add_step_result(self, name: str, encoded: str) -> None:
-        """Add the secrets that a step has returned.
+        """Add the secrets that the step ``name`` has returned. The name of each value decides:
 
-        Ordinary values are left out, because a step such as "reset password" may return "done".
-        Passwords are the exception. A doubtful name does not justify a change to stored text.
+        - A password is masked in all text, however it looks.
+        - Another credential is masked in all text, unless it is ordinary. A step such as "reset
+          password" may well return "done".
+        - A value with a doubtful name is masked only in shown text, and only if it is not ordinary.
+          Such a name does not justify a change to stored text.
         """
         if not (is_secret(name) or may_have_masked_items(encoded)):
             return
@@ -138,10 +147,12 @@ class JobSecrets:
         secrets = [value for key, value in items if names_a_credential(key)]
         passwords = [value for key, value in items if names_a_password(key)]
         if is_secret(name, result):
-            # The name of a step such as "password" describes its result, but "reset password" does
-            # not.
+            # A step named "password" returns one, but a step named "reset password" need not.
             is_one_word = name.isalpha() and name.islower()
-            (passwords if is_one_word and names_a_password(name) else secrets).append(result)
+            if is_one_word and names_a_password(name):
+                passwords.append(result)
+            else:
+                secrets.append(result)
         doubtful = [value for key, value in items if not names_a_credential(key)]
         self._masked_when_shown.update(
             list_forms(filterfalse(_is_ordinary, _iter_strings(doubtful)))
@@ -168,7 +179,10 @@ class JobSecrets:
         return known.mask(text)
 
     def mask_encrypted(self, text: str) -> str:
-        """Return ``text`` without the secrets that must not be stored unencrypted, if any."""
+        """Mask the declared secrets in a step's saved error, if the payload has them encrypted.
+
+        If the project has no encryption keys, the payload has them in plain text anyway.
+        """
         is_encrypted = self.hides_variables and get_config().secret_keys
         return self._masked_when_stored.mask(text) if is_encrypted else text
 
@@ -270,6 +284,7 @@ class _SecretsOfCall(JobSecrets):
 
 
 def _may_have_secrets(name: str, value: object) -> bool:
+    """Return whether an argument is worth a closer search, judging by its name and ``repr``."""
     try:
         return is_secret(name) or may_have_masked_items(f"{name} {value!r}")
     except ValueError:  # It has an integer that is too long to print.
@@ -298,6 +313,7 @@ def _iter_likely_secrets(value: object, *, is_credential: bool) -> Iterator[str]
 
 
 def _is_ordinary(text: str) -> bool:
+    """Return whether a value looks like a file name, words or an address, and not like a token."""
     return _ORDINARY_VALUE_PATTERN.fullmatch(text) is not None and not (
         _GROUPED_CODE_PATTERN.fullmatch(text) or find_secrets(text)
     )
@@ -325,6 +341,7 @@ def _iter_strings(value: object) -> Iterator[str]:
             for item in value:
                 yield from _iter_strings(item)
         case bytes():
+            # A message may quote bytes as the inside of their ``repr``, as text, hex or Base64.
             yield from (repr(value)[2:-1], value.decode(errors="replace"), value.hex())
             yield b64encode(value).decode().rstrip("=")
         case _:

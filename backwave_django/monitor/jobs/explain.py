@@ -99,6 +99,7 @@ class JobStartConditions:
 
     def describe_first_in_line(self, job: Job) -> str:
         """Return why the first job of a line has not finished, with its last error."""
+        # That job may have another queue or other limit keys, which this object has not read.
         context = JobStartConditions([job], clock=self._clock, pauses=self._pauses)
         return summarize_unfinished_job(job, self._clock, context)
 
@@ -207,9 +208,11 @@ def explain(job_id: UUID, *, clock: datetime) -> tuple[Reason, ...]:
 
 
 def _read_job_to_explain(job_id: UUID) -> Job | None:
+    """Read a job without its large columns, even if the newest migrations are not applied yet."""
     using = get_config().database
     jobs = Job.objects.using(using).defer("payload", "output").filter(pk=job_id)
     try:
+        # The savepoint keeps a missing column from breaking the caller's transaction.
         with transaction.atomic(using) if connection().in_atomic_block else nullcontext():
             return jobs.first()
     except OperationalError, ProgrammingError:
@@ -241,6 +244,7 @@ def blocking_limits(job: Job, context: JobStartConditions) -> tuple[str, ...]:
 
 
 def _keys_needed(job: Job) -> tuple[str, ...]:
+    """Return the limit keys under which a job needs capacity, including that of its queue."""
     return (queue_key(job.queue), *keys_needed_to_start(job.limit_key))
 
 
@@ -251,6 +255,9 @@ def _describe_end_by_closing(job: Job, closing: Closing, clock: datetime) -> str
 
 
 def _describe_end(job: Job, closing: Closing | None, clock: datetime) -> str:
+    """Return why a job has ended, and what an operator should know before a requeue."""
+    # A running job that was superseded has the cause of an operator's cancellation. Only its edge
+    # shows the real reason.
     if edge := find_superseded_jobs([job]).get(job.pk):
         if edge.kind == "line":
             text = _("Job %(job)s superseded this one while it was running.")
@@ -315,6 +322,7 @@ def _is_any_in_marked_workflow(job_ids: Sequence[UUID]) -> bool:
 
 
 def _explain_cancelled_by_parent(job: Job) -> Iterator[Reason]:
+    """Yield the parents that have failed, or advice if they have all been requeued since."""
     failed = list(_explain_failed_parents(job))
     yield from failed
     # The job that finishes a trial requeue is meant to be cancelled if its parents fail, so it gets
@@ -330,6 +338,7 @@ def _explain_cancelled_by_parent(job: Job) -> Iterator[Reason]:
 
 
 def _explain_failed_parents(job: Job) -> Iterator[Reason]:
+    """Yield the parents that have failed or are gone, and how to requeue them if that helps."""
     using = get_config().database
     edges = Dependency.objects.using(using).filter(child_id=job.pk, mode=EdgeMode.ON_SUCCESS.value)
     not_failed = Job.objects.filter(pk=OuterRef("parent_id")).exclude(state__in=REQUEUEABLE_STATES)
@@ -392,11 +401,17 @@ def _read_last_lost_attempt(job: Job) -> Outcome | None:
     """
     if job.run == 1 and not job.lost:
         return None
+    # A loss is stored as an outcome of the kind "lapsed".
     outcomes = Outcome.objects.using(get_config().database).filter(job_id=job.pk, kind="lapsed")
     return outcomes.only("finished_at").order_by("-id").first()
 
 
 def _explain_scheduled(job: Job, clock: datetime, context: JobStartConditions) -> Iterator[Reason]:
+    """Yield what keeps a scheduled job from starting.
+
+    The order is: its deadline and type, its due time, its queue and limit keys, the reservations of
+    other jobs, and the lack of a pump that can run it.
+    """
     own = list(context.blockers.find(deadline=job.deadline, wire_name=job.wire_name))
     yield from _explain_blockers(own)
     # The pause of a type postpones its jobs to the end of the pause, or to ``UNTIL_RESUMED`` if it
@@ -433,6 +448,7 @@ def _explain_blockers(blockers: Iterable[Blocker]) -> Iterator[Reason]:
 
 
 def _describe_not_due(job: Job, clock: datetime) -> str:
+    """Return when a job is due, and why it was postponed, judging by its last outcome."""
     last_outcome = _read_last_outcome(job) if job.run else None
     outcome_kind = None if last_outcome is None else last_outcome.kind
     due = format_instant(job.due_at, now=clock)
@@ -506,6 +522,7 @@ def describe_jobs_held_by_type_pause(name: str) -> Iterator[str]:
 
 def _read_outage_key(job: Job) -> str | None:
     """Return the limit key whose outage the job's last attempt has met, if it has met one."""
+    # The recent columns are deferred in a data migration, where ``outage_key`` may not exist yet.
     if job.limit_key is None or job.get_deferred_fields().issuperset(RECENT_JOB_COLUMNS):
         return None
     outcomes = Outcome.objects.using(get_config().database).filter(job_id=job.pk, run=job.run)
@@ -513,6 +530,7 @@ def _read_outage_key(job: Job) -> str | None:
 
 
 def _explain_missing_pump(job: Job, pumps: Sequence[PumpView]) -> Iterator[Reason]:
+    """Yield a reason if no pump serves the job's queue, or none of those can run its type."""
     serving = [pump for pump in pumps if pump.serves(job.queue)]
     if not serving and remedies.find_group_for_queue(job.queue) is None:
         text = _("No pump serves queue %(queue)s.") % {"queue": job.queue}
@@ -604,6 +622,7 @@ def _explain_fair_share_wait(job: Job, clock: datetime) -> Iterator[Reason]:
 
 
 def _explain_waiting_for_parents(job: Job, context: JobStartConditions) -> Iterator[Reason]:
+    """Yield what an awaiting job waits for: its line, its parts, or else its parents."""
     edges = Dependency.objects.using(get_config().database).filter(child_id=job.pk, settled=False)
     edges_by_parent = {edge.parent_id: edge for edge in edges[: MAX_PARENTS + 1]}
     parent_rows = Job.objects.using(get_config().database).filter(pk__in=edges_by_parent)
@@ -727,6 +746,8 @@ def _describe_live_lease(lease: Lease, pump: Pump, clock: datetime) -> str:
             "a worker runs only a few of the interrupted jobs at a time."
         )
     text = _("Pump %(pump)s has been running this job for %(length)s.")
+    # By default, a heartbeat renews a lease after a third of its duration. With less than a third
+    # left, at least one renewal is missing.
     if (lease.expires_at - clock).total_seconds() < pump.lease_seconds / 3:
         text += " " + _("The lease has not been renewed lately, and has %(left)s left.")
     return text

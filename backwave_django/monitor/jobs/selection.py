@@ -89,7 +89,10 @@ def describe_selected_tenants(tenants: Sequence[str]) -> str:
 
 
 def _describe_unselected_names(job_type_filter: str) -> str:
-    """Return a note if jobs of the selected types are also stored under other names, or ``""``."""
+    """Return a note if jobs of the selected types are also stored under other names, or ``""``.
+
+    A renamed job type keeps its old names as aliases. The filter is a name, or a prefix and ``*``.
+    """
     prefix = job_type_filter.removesuffix("*")
     other_names = set[str]()
     is_prefix = prefix != job_type_filter
@@ -154,7 +157,8 @@ def _build_count_annotations(*, messages: bool) -> dict[str, Any]:
     }
 
 
-#: The order in which jobs pass through the states, so that no job slips past an action.
+#: The order in which jobs pass through the states, so that no job slips past an action. The sort
+#: moves ``AWAITING`` to the front, and leaves the others as they are declared.
 _STATES_IN_ORDER: Final = sorted(JobState, key=lambda state: state is not JobState.AWAITING)
 
 
@@ -162,9 +166,10 @@ def _position_for_actions(job: Any) -> tuple[object, ...]:
     """Return a sort key that orders jobs as the segments of ``MatchingJobs`` do."""
     rank = _STATES_IN_ORDER.index(job.state)
     if job.state == JobState.AWAITING:
-        return rank, -job.id.int
+        return rank, -job.id.int  # IDs grow with time, so the newest job comes first.
     if job.state == JobState.SCHEDULED:
         key = job.limit_key or ""
+        # Jobs with a limit key have an index of their own, which is read second.
         return rank, bool(key), job.queue, key, job.priority, job.due_at
     return rank, job.terminal_at
 
@@ -296,6 +301,7 @@ class MatchingJobs:
 
         The jobs are read lazily, so the caller may change one batch before the next is read.
         """
+        # ``state`` is only a filler: for a single column, ``attrgetter`` would return no tuple.
         rows = self._iter_rows_among(job_ids, ("pk", "state"), {}, without=without)
         return (job_id for job_id, _state in rows)
 
@@ -333,7 +339,8 @@ class MatchingJobs:
 
         The jobs are read lazily, so the caller may change one batch before the next is read.
         """
-        # A job that has not ended can move ahead in its index, or into that of a later state.
+        # A job that has not ended can move ahead in its index, or into that of a later state, and
+        # so be found again. Only the IDs of such jobs need to be remembered.
         yielded_ids: set[int] = set()
         for rows, segment in self._querysets_with_segments:
             for job in self._iter_segment_jobs(rows, segment):
@@ -349,7 +356,8 @@ class MatchingJobs:
     def current_ids(self) -> list[UUID]:
         """Return the jobs that meet the conditions now, in the order of ``ids``.
 
-        Unlike ``ids``, this also finds the jobs that are changing state.
+        ``ids`` reads one state after another, so it misses a job that moves to a state which it has
+        already read, as a retry does. This reads all states in one statement, or else walks by ID.
         """
         # The indexes of the states begin with the queue or a time, so they narrow only these
         # filters. A search must read each job anyway, and some filters have an index of their own.
@@ -391,7 +399,8 @@ class MatchingJobs:
         """Return the jobs that meet the conditions, with their ID as ``sort_key``."""
         condition = self.wanted.to_q_for_state(self.wanted.state)
         segment = self.wanted.segment_for_indexed_filter()
-        # A segment with columns is that of a job type. One without is that of an indexed filter.
+        # An exact job type has a segment with columns, whose index is already in the order of IDs.
+        # A segment without columns is that of a filter which should be read by its own index.
         if segment is None or segment.columns:
             return self._visible_jobs.filter(condition).alias(sort_key=F("pk"))
         # No index serves these two expressions. Otherwise the planner may walk the primary key, or
@@ -401,6 +410,7 @@ class MatchingJobs:
         return rows.filter(segment.condition, is_match=1)
 
     def _iter_segment_jobs(self, rows: QuerySet[Job], segment: Segment) -> Iterator[Job]:
+        """Yield the selected jobs of one segment, in its order."""
         if self._search_filter:
             return self._iter_search_matches(rows, segment)
         rows = rows.filter(self._is_eligible)
@@ -492,4 +502,5 @@ def find_jobs(
         warn_once("find_jobs(type=%r) may miss jobs. %s", conditions["type"], note)
     if page is not None:
         return selection.page_ids(page)
+    # With a ``state`` condition, there is only one state to read, so ``ids`` is enough.
     return selection.current_ids() if selection.wanted.state is None else list(selection.ids())

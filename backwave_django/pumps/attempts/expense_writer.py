@@ -68,6 +68,8 @@ def lock_pauses(key: str) -> Iterator[float]:
 
 
 class _Call(Struct, frozen=True):
+    """One caller's request. ``pauses`` paces its retries, and ``result`` takes the answer back."""
+
     request: RateRequest
     pauses: Iterator[float]
     result: SimpleQueue[Clearance | Exception | None] = field(default_factory=SimpleQueue)
@@ -104,6 +106,8 @@ class ExpenseWriter:
         call = _Call(request, lock_pauses(request.key))
         self._state.calls.put(call)
         while True:
+            # Check on every wake, because the thread may have ended meanwhile. If two callers both
+            # start one, the second thread finds ``running`` locked and ends.
             if not self._state.running.locked():
                 threading.Thread(
                     target=self._serve_calls, name="backwave-spend", daemon=True
@@ -128,7 +132,10 @@ class _WriterThread:
 
     def __init__(self, state: _WriterState) -> None:
         self._state = state
-        self._is_failing = self._is_closing = False
+        #: Whether the last write has failed. Only the first failure in a row is logged.
+        self._is_failing = False
+        #: Whether the last item in the queue was a request to close.
+        self._is_closing = False
 
     def run(self) -> None:
         # A caller that sees ``running`` locked starts no thread. So this loop looks again for calls
@@ -141,6 +148,7 @@ class _WriterThread:
                 connections.close_all()
 
     def _serve_until_idle(self) -> None:
+        """Open a connection, and write calls until none arrives for a while, or an error occurs."""
         calls: list[_Call] = []
         has_written = False
         try:
@@ -165,6 +173,7 @@ class _WriterThread:
             self._state.calls.put(replace(call, request=prepare_retry(call.request)))
 
     def _fail(self, calls: list[_Call], error: Exception) -> None:
+        """Make each of these callers raise ``error``."""
         if not self._is_failing:
             logger.warning(
                 "ctx.spend() or ctx.throttle() could not commit on its own connection: %s", error
@@ -178,6 +187,7 @@ class _WriterThread:
 
     @translate_errors
     def _wait_for_session(self, store: PumpStore) -> None:
+        """Connect by running a first statement. If that takes too long, callers may withdraw."""
         self._state.connection_due_at = time.perf_counter() + _MAX_CONNECT_SECONDS
         try:
             store.clock()
@@ -199,6 +209,8 @@ class _WriterThread:
     def _write(self, store: PumpStore, calls: list[_Call]) -> list[_Call]:
         """Add new calls to ``calls``, and answer those whose keys are free. Return the others."""
 
+        # The store calls this again after a wait for a lock, so that the calls which have arrived
+        # meanwhile join the same transaction.
         def list_requests() -> list[RateRequest]:
             calls.extend(self._take_calls(timeout=0))
             return [call.request for call in calls]

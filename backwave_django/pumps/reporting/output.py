@@ -60,6 +60,7 @@ class LineStream(TextIOBase):
         self._line = ""
         #: What follows that part: newer output, or what may be the beginning of a secret.
         self._unmasked = ""
+        #: The unfinished line as it was last shown.
         self._shown = ""
         self._lock = threading.RLock()
 
@@ -75,7 +76,9 @@ class LineStream(TextIOBase):
             return len(text)
         with self._lock:
             self._recognize_bar(text)
-            # Showing each line as it begins would slow down something like ``json.dump``.
+            # Without a flush, an unfinished line is shown only if it is a bar's new state, or this
+            # write has begun at the start of a line. Showing every such line would slow down
+            # something like ``json.dump``, which writes in many small pieces.
             shows_rest = "\r" in text or not (self._line or self._unmasked)
             self._unmasked += text
             if "\n" in text or "\r" in text or len(self._unmasked) > _MAX_PENDING_CHARS:
@@ -92,7 +95,10 @@ class LineStream(TextIOBase):
                 self._show(self._line)
 
     def list_unfinished_lines(self, *, is_complete: bool) -> list[str]:
-        """Return the lines that have not been passed on. This never waits for a writer."""
+        """Return the lines that have not been passed on. This never waits for a writer.
+
+        Unless the output ``is_complete``, an end that could begin a secret is masked too.
+        """
         mask = self._secrets.mask if is_complete else self._secrets.mask_unfinished
         return _split(self._line + mask(self._unmasked))
 
@@ -107,18 +113,25 @@ class LineStream(TextIOBase):
             self._line = f"\r{self._line}"
 
     def _pass_on_whole_lines(self) -> None:
+        """Add the finished lines to the log, and keep the rest as the current line.
+
+        A rest that is too long to hold back counts as finished.
+        """
         text, held_back = self._mask_up_to_safe_end()
         whole_lines, _, rest = text.rpartition("\n")
         if len(rest) > _MAX_PENDING_CHARS:
             whole_lines, rest = text, ""
-        elif rest.startswith("\r"):  # Drop the earlier states of the bar.
+        elif rest.startswith("\r"):  # Keep only the bar's last state that is not blank.
             rest = rest[max(rest.rstrip().rfind("\r"), 0) :]
         self._line, self._unmasked = rest, held_back
         for line in _split(whole_lines):
             self._add_line(line)
 
     def _mask_up_to_safe_end(self) -> tuple[str, str]:
-        """Return the output that can be split without cutting a secret, and what follows it."""
+        """Return the current line with the new output masked, and the end that is held back.
+
+        That end could be the beginning of a secret, so it stays unmasked until more output follows.
+        """
         unmasked = _ESCAPE_SEQUENCE_PATTERN.sub("", self._unmasked)
         end = self._secrets.find_safe_end(unmasked)
         new, held_back = unmasked[:end], unmasked[end:]
@@ -127,12 +140,14 @@ class LineStream(TextIOBase):
         return self._secrets.append_masked(self._line, new), held_back
 
     def _show(self, line: str) -> None:
+        """Show the end of the unfinished line, if it has changed. An empty string clears it."""
         if line != self._shown:
             self._shown = line
             self._show_lines(_split(line[-_MAX_SHOWN_CHARS:]))
 
 
 def _split(text: str) -> list[str]:
+    """Return the non-empty lines of a text, without colours or the earlier states of bars."""
     if text.isprintable():  # Most lines have no control characters.
         return [text] if text else []
     text = _ESCAPE_SEQUENCE_PATTERN.sub("", text).replace(_CURSOR_UP, "")

@@ -157,6 +157,7 @@ class ChildProcess:
         self._thread.join(seconds)
 
     def _read_reports_until_exit(self) -> None:
+        """Copy the child's reports into the public fields until it exits. Then call ``ended``."""
         channel = Channel(self._socket)
         has_exited = False
         silent_polls = 0
@@ -173,6 +174,7 @@ class ChildProcess:
                     self.silent_seconds = 0.0
                     self.has_reported = True
                     silent_polls = 0
+                    # A report has only the values that it changes.
                     self.has_met_stop_condition = message.get("done", self.has_met_stop_condition)
                     self.is_ready = message.get("ready", self.is_ready)
                     self.are_pools_ready = message.get("pools_ready", self.are_pools_ready)
@@ -192,6 +194,7 @@ def _start_child_process(
     *,
     shares_terminal: bool,
 ) -> ForkedProcess | subprocess.Popen[bytes]:
+    """Start a child that gets the socket ``descriptor``: as a fork, or else as a new program."""
     if template is not None:
         with suppress(OSError):  # The template was killed, so load the project again.
             return template.fork(descriptor)
@@ -275,6 +278,8 @@ class ParentProcess:
         """
 
         def handle_requests() -> None:
+            # Hints and requests to end when idle may come any number of times. Anything else ends
+            # the loop: a request to drain or reload, or the end of the stream if the parent dies.
             request = b""
             with suppress(ConnectionError), self._socket.makefile("rb") as requests:
                 while (request := requests.read(1)) in {_END_WHEN_IDLE_REQUEST, _HINT_PREFIX}:
@@ -289,6 +294,7 @@ class ParentProcess:
                 sys.stderr.write("backwave: the parent process has died, shutting down\n")
             drain()
             if dies_with_parent:
+                # The socket closes when the parent dies, which may be later during the drain.
                 with suppress(ConnectionResetError):
                     while self._socket.recv(1):
                         pass  # The parent may repeat its request.

@@ -129,6 +129,8 @@ class LimitUsage:
     def __init__(self, session: Session, keys: Collection[str]) -> None:
         queues = {key: parse_queue_key(key) for key in keys}
         kept_keys = list(filter(None, map(parse_slot_key, keys)))
+        # A queue's own limit is stored under a key too, but its running jobs are counted by queue.
+        # A slot key has the limit of the kept key that it is made from.
         parameters = {
             "all_keys": [*keys, *kept_keys],
             "queues": [queue for queue in queues.values() if queue is not None],
@@ -216,6 +218,7 @@ def _warn_of_rate_conflict(key: str, stored: Rate, rate: Rate) -> None:
 
 
 def _add_holders(capacity: Capacity, row: _LimitUsageRow) -> None:
+    """Count the jobs that keep a slot. Those that are waiting occupy it too, as *sleepers*."""
     capacity.running += row.number or 0
     capacity.queues.add(row.queue or "")
     if row.kind == "sleeper":
@@ -229,6 +232,8 @@ def _add_usage_to_capacities(
 
     The row describes running jobs, holders, a rate bucket or a hold.
     """
+    # The statement finds joined keys by a range, which may also contain ordinary keys. A job with a
+    # joined key counts under each of the keys in it.
     if row.kind == "lease" or (row.kind == "joined" and is_joined_key(row.key)):
         for key in keys_needed_to_start(row.key) if row.kind == "joined" else (row.key,):
             if capacity := capacities.get(key):

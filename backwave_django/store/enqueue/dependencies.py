@@ -131,19 +131,25 @@ _SELECT_DECLARED_PARENTS: Final = Statement(
 
 
 def ancestors_of(session: Session, job_id: UUID) -> set[UUID]:
-    """Return a job's parents, their parents, and so on.
+    """Return a job's named and inherited parents, their parents, and so on.
 
-    Each generation takes one statement.
+    Lines and gathers do not count. Each generation takes one statement.
     """
     return find_reachable_jobs(session.executor, _SELECT_DECLARED_PARENTS, [job_id])
 
 
 def await_jobs(session: Session, job_id: UUID, gathered: Sequence[UUID]) -> None:
-    """Let a running job wait for others; see ``Store.await_jobs``."""
+    """Make a running job wait for the unfinished ``gathered`` jobs, and for no other parts.
+
+    An earlier attempt may have left edges. So this adds the missing ones, reopens those of requeued
+    parts, and settles those of parts that the job no longer gathers. Raises ``InvalidOption`` if a
+    gathered job is the job itself, or waits for it.
+    """
     executor = session.executor
     job = {"job": job_id}
     with executor.transaction():
-        # Under this lock, no other transaction settles an edge into the job.
+        # Under this lock, no other transaction settles an edge into the job. The statement returns
+        # one row, or none if the job is gone.
         pending_parents = sum(count for (count,) in executor.fetch(_LOCK_JOB, job))
         states = read_job_states(session, gathered)
         unfinished = [
@@ -198,6 +204,7 @@ def _settle_other_gathers(session: Session, job_id: UUID, parts: Sequence[UUID])
 
 
 def _raise_if_gather_cycle(session: Session, job_id: UUID, parents: Sequence[UUID]) -> None:
+    """Raise ``InvalidOption`` if the job would wait for itself, directly or through others."""
     # Two jobs that gather each other at the same moment would each miss the other's new edge.
     if parents and session.executor.fetch(_SELECT_CYCLE_CANDIDATE, {"jobs": list(parents)}):
         session.database.take_gather_cycle_lock(session.executor)
@@ -212,7 +219,11 @@ def enqueue_with_keys_and_parents(
 ) -> tuple[EnqueueResult, ...]:
     """Insert a batch in which some jobs have a unique key or a parent, in the open transaction.
 
-    Raises ``UniqueKeyHoldersChanged``.
+    ``resolve_unique_keys`` inserts the jobs that are not duplicates. This then gives them their
+    edges and initial states.
+
+    Raises ``UniqueKeyHoldersChanged`` if another transaction has changed who holds a key, and the
+    caller then tries again. With ``last_try``, a holder that has only just appeared is accepted.
     """
     clock = session.clock()
     parent_states = _read_existing_parent_states(session, jobs)
@@ -291,11 +302,12 @@ def _initialize_states_from_parents(
 
     Return the states of both, by ID.
     """
-    # Read after the edges are written: a parent that ends from here on is found again by
-    # way of the settle queue, because its report cannot see these edges.
+    # Read the states of the parents outside the batch again, now that the edges are written. The
+    # report of a parent that ends from here on cannot see these edges, so the unfinished parents go
+    # into the settle queue below.
     outside = {parent for parent_modes in edges.values() for parent in parent_modes} - edges.keys()
-    # A job that was purged since the first read keeps the state that it had then.
-    # A holder's state is known, unless a later job of the batch has replaced it.
+    # A new job may have replaced a holder since its state was read, so read the holders again if
+    # there are new jobs. A job that was purged meanwhile keeps its state in ``keys.states``.
     holders = keys.holders.values() if edges else ()
     states = keys.states | read_job_states(session, outside.union(holders))
     corrections: dict[UUID, InitialState] = {}
@@ -304,7 +316,8 @@ def _initialize_states_from_parents(
             (mode, states.get(parent)) for parent, mode in edges[job.id].items()
         )
         states[job.id] = JobState.CANCELLED if job.id in keys.replaced else initial.state
-        # The insert has assumed that the job waits for each parent that it names.
+        # The insert has stored the job as awaiting each parent that it names. Its row needs a
+        # correction only if that was wrong.
         if edges[job.id] and initial != InitialState(
             state=JobState.AWAITING, pending=len(job.parents)
         ):

@@ -80,7 +80,11 @@ WHERE j.schedule {any:names} AND j.scheduled_for {any:ticks}
 def load_due_schedules(
     session: Session, query: DueSchedulesQuery, *, now: datetime
 ) -> SchedulePage:
-    """Return a page of due schedules; see ``Store.load_due_schedules``."""
+    """Return a page of due schedules; see ``Store.load_due_schedules``.
+
+    ``full`` means that another page may follow. On the last page, ``next_at`` is when the next run
+    is due. Only the first page says whether any schedule comes from a declaration or an operator.
+    """
     until = query.until or now
     after = query.after
     has_non_runtime_schedules = False
@@ -97,7 +101,7 @@ def load_due_schedules(
                 next_at=first_run_at,
                 has_non_runtime_schedules=has_non_runtime_schedules,
             )
-        after = (first_run_at, "")
+        after = (first_run_at, "")  # Pages go by due time and name, and "" precedes every name.
     rows = read_due_schedules(session, query, after=after, until=until)
     full = len(rows) == query.limit
     return SchedulePage(
@@ -181,6 +185,7 @@ def _apply_decisions(
 
 
 def _log_skipped_runs(decision: ScheduleDecision, result: ScheduledRunStatus) -> None:
+    """Log the runs that get no job: late ones, those in a skipped local hour, and overlaps."""
     if decision.skipped and result not in {ScheduledRunStatus.STALE, ScheduledRunStatus.CLOSED}:
         consequence = (
             "enqueued a later run" if result is ScheduledRunStatus.ENQUEUED else "enqueued no job"

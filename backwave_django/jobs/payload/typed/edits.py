@@ -62,6 +62,7 @@ def to_plain(value: Any) -> Any:
 
 
 def _object_to_plain(value: StoredObject) -> Any:
+    """Return an object's content. A dict of fields remembers the object as its ``origin``."""
     if value.items is not None:
         pairs = to_plain(value.items)
         try:
@@ -98,12 +99,14 @@ def _has_same_origins(plain: Any, edited: Any) -> bool:
 def restore_untouched(original: Any, submitted: Any, *, is_in_object: bool = False) -> Any:
     """Return a form's JSON with the untouched fields of objects as ``to_plain`` gives them.
 
-    A form shows values such as decimals as text, which would otherwise count as an edit.
+    A form shows values such as decimals as text, which would otherwise count as an edit. JSON also
+    turns tuples into lists. Both are undone only inside an object, which ``is_in_object`` tracks.
     """
     restore = partial(restore_untouched, is_in_object=is_in_object)
     if type(original) is StoredObject:
         shown = original.for_display()
         restored = restore_untouched(shown, submitted, is_in_object=True)
+        # If nothing in the object was edited, return its plain form, which knows its origin.
         return to_plain(original) if repr(restored) == repr(to_plain(shown)) else restored
     if type(original) is type(submitted) is dict:
         return {key: restore(original.get(key), item) for key, item in submitted.items()}
@@ -117,8 +120,17 @@ def restore_untouched(original: Any, submitted: Any, *, is_in_object: bool = Fal
 
 
 def apply_edit(original: Any, edited: Any) -> Any:
-    """Return ``edited``, which began as ``to_plain(original)``, with the original's classes."""
+    """Return ``edited``, which began as ``to_plain(original)``, with the original's classes.
+
+    The result depends on what has happened to the value:
+
+    - Unchanged: it is the original, whose objects are ``Replaceable``.
+    - An object, dict, list or tuple whose content has changed: it is ``Edited``, and each of its
+      parts is compared with its own original in the same way.
+    - Anything else: it is ``Edited`` and ``Rebuilt``, because it has no original to follow.
+    """
     if type(edited) is ObjectFields and type(original) is StoredObject:
+        # The edit may have moved another object to this place, so compare with that one.
         original = edited.origin or original
         edited = dict(edited)
     if _is_unchanged(to_plain(original), edited):
@@ -158,9 +170,11 @@ def _mark_objects(value: Any) -> Any:
 
 def _edit_items(original: Any, edited: Any) -> list[Any]:
     """Find each item's original: the one that it equals or came from, or the one in its place."""
+    # The originals by their plain form. Reversed, so that ``pop`` takes equal ones in order.
     unchanged: dict[str, list[Any]] = {}
     for item in reversed(original):
         unchanged.setdefault(repr(to_plain(item)), []).append(item)
+    # If the length has changed, an index no longer says which original an item had.
     at_position = original if len(original) == len(edited) else [None] * len(edited)
     own_ids = set(map(id, original))
 
@@ -179,6 +193,7 @@ def _has_unclear_copy(original: Any, edited: Any) -> bool:
 
     A copy such as ``{**item}`` loses its ``origin``, so only its fields or its index identify it.
     """
+    # For each plain form among the original objects, the import paths of their classes.
     paths: dict[str, set[str]] = {}
     for item in original:
         if type(item) is StoredObject and item.fields is not None:
@@ -191,11 +206,14 @@ def _has_unclear_copy(original: Any, edited: Any) -> bool:
 
 
 def _edit_object(original: StoredObject, edited: Any) -> Any:
+    """Return the object with its edited content, or ``Rebuilt`` if that has another shape."""
     if original.fields is not None and type(edited) is dict:
         fields = apply_edits(original.fields, edited)
+        # Pydantic counts a field as unset if it has only got its default. An edit sets it.
         unset = [name for name in original.unset if not isinstance(fields.get(name), Edited)]
         return replace(original, fields=fields, unset=unset)
     if original.member and type(edited) is type(original.value):
+        # Drop the old enum member's name, so that the new value decides the member.
         return replace(original, member="", value=edited)
     if original.secret is not None and type(edited) is dict and edited.keys() == {"secret"}:
         edited = edited["secret"]  # A form shows it like this.

@@ -99,6 +99,7 @@ class ResumableChunkLoops:
                 message = "chunks() needs model instances: leave out values() and values_list()"
                 raise UsageError(message)
         elif isinstance(tracked, QuerySet):
+            # Page a tracked queryset by primary key if possible, or else read it all at once.
             position, _digest = self._checkpoints.position_and_digest(position_key)
             can_page = key is None and can_page_tracked_queryset(tracked, position)
             rows = tracked if can_page else UnpageableRows(tracked)
@@ -119,9 +120,10 @@ class ResumableChunkLoops:
         saved = self._checkpoints.saved.rows
         is_finished = ReplayMarker.FINISHED.key(position_key) in saved
         # A finished loop can be skipped without reading its source, which may have changed since.
-        # Only if the job has several loops without names is the source needed, to tell them apart.
-        # That is so if a second unnamed loop has saved a position.
-        is_unambiguous = is_named or f"{ValueKind.POSITION.prefix}2" not in saved
+        # But unnamed loops are known only by their order. If there are several, the source must be
+        # compared with the digest, to make sure that this is the loop that has finished.
+        second_unnamed_key = f"{ValueKind.POSITION.prefix}2"
+        is_unambiguous = is_named or second_unnamed_key not in saved
         if isinstance(rows, QuerySet):
             loop = _resume_by_primary_key(
                 rows, size, position=position, digest=digest, is_named=is_named
@@ -164,6 +166,7 @@ class ResumableChunkLoops:
                 return name
 
     def _is_call_saved(self, call: str) -> bool:
+        """Return whether a remembered call has a saved result or exception."""
         return any(name in self._checkpoints.saved.rows for name in checkpoint_names_for_step(call))
 
     def _reserve_named_loop_key(self, name: object) -> str:
@@ -179,14 +182,19 @@ class ResumableChunkLoops:
     def _iter_checkpoint_blocks(
         self, chunks: ChunksWithPositions, *, name: str
     ) -> Iterator[AbstractContextManager[list[Any]]]:
+        """Yield a context manager for each chunk, which saves the chunk's position under ``name``.
+
+        After the last chunk, the loop is marked as finished.
+        """
         checkpoints = self._checkpoints
         with checkpoints.end_attempt_on_usage_error():
             if checkpoints.in_loop:
                 # A later attempt skips saved outer chunks, with their unfinished inner loop.
                 message = "chunks() loops cannot be nested: make the outer one a plain loop"
                 raise UsageError(message)
-            # Assume that the job will leave the loop early. The flag is restored if it reaches the
-            # end.
+            # A wait after a loop that was left early is an error, because a replay would continue
+            # that loop. This generator never resumes after a ``break``, so it sets the flag now,
+            # and restores it on reaching the end.
             had_left_loop, checkpoints.has_left_loop = checkpoints.has_left_loop, True
             checkpoints.in_loop = True
             try:
@@ -217,11 +225,15 @@ class _ResumedLoop(NamedTuple):
 def _resume_by_primary_key(
     rows: QuerySet[Any], size: int, *, position: Any, digest: int | None, is_named: bool
 ) -> _ResumedLoop:
+    """Resume a queryset after the last primary key that the loop has saved."""
     ordered = order_by_primary_key(rows)
     last_pk = parse_loop_position(position, LAST_PK_KEY)
     queryset_digest = digest_queryset_filters(rows)
+    # Other filters mean that this position may belong to another unnamed loop.
     if not is_named and digest not in {None, queryset_digest}:
         raise UsageError(ROWS_CHANGED_MESSAGE)
+    # The saved digest is an integer whose ``note`` has the number of finished rows. Without such a
+    # note, that number is unknown, and this is ``None``.
     rows_yielded = 0 if last_pk is None else getattr(digest, "note", {}).get(ROW_COUNT_KEY)
     chunks = iter_chunks_by_primary_key(
         ordered, size, last_pk=last_pk, digest=queryset_digest, rows_yielded=rows_yielded
@@ -234,6 +246,7 @@ def _resume_by_primary_key(
 def _resume_by_offset(
     rows: Iterable[Any], size: int, *, position: Any, digest: int | None, key: RowKey | None
 ) -> _ResumedLoop:
+    """Resume any other source by skipping as many rows as the loop has finished."""
     done = parse_loop_position(position, ROW_COUNT_KEY) or 0
     if isinstance(rows, set | frozenset):
         rows = sort_set_items(rows, lacks_saved_digest=bool(done) and digest is None)

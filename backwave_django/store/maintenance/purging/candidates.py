@@ -64,8 +64,10 @@ class _PurgeDependencyCache(Struct):
     Without it, each batch of a large workflow would read the whole workflow again.
     """
 
+    #: When these findings expire.
     until: datetime | None = None
     finished_workflows: set[UUID] = field(default_factory=set)
+    #: Whether a job or a workflow is still needed, by its ID; ``find_jobs_still_needed`` fills it.
     is_needed: dict[UUID, bool] = field(default_factory=dict)
 
 
@@ -77,6 +79,7 @@ class PurgeScanPosition(Struct):
     """
 
     starts: dict[tuple[str, str], datetime | None] = field(default_factory=dict)
+    #: The last batch's targets, which the next one reuses if reads are slow.
     targets: list[PurgeTarget] = field(default_factory=list)
     findings: _PurgeDependencyCache = field(default_factory=_PurgeDependencyCache)
 
@@ -145,14 +148,16 @@ def find_purge_candidates(
     limit: int,
     now: datetime,
 ) -> list[_PurgeCandidateRow]:
-    """Return at least the oldest ``limit`` deletable jobs of one state and queue, if any.
+    """Return a target's oldest candidates: at least ``limit``, or else all that it has.
 
-    The workflows in ``finished`` are not read again, and newly found ones are added to it.
+    With ``since``, the search begins with the jobs that ended at that time. The workflows in
+    ``finished`` are not read again, and newly found ones are added to it.
     """
     parameters = {"state": target.kind, "queue": target.queue, "horizon": target.cutoff}
     parameters |= {"limit": limit, "now": now}
     candidates: list[_PurgeCandidateRow] = []
     unfinished = set[UUID]()
+    # The lowest ID makes the first page include all jobs that ended exactly at ``since``.
     first = {"at": since, "id": UUID(int=0)}
     page = session.executor.fetch(
         SELECT_PURGE_CANDIDATES if since is None else _SELECT_MORE_PURGE_CANDIDATES,
@@ -181,6 +186,7 @@ def _find_last_successes(
     failing. It is skipped rather than postponed, so that it goes as soon as a later run succeeds.
     """
     names = sorted({job.schedule for job in jobs if job.schedule is not None})
+    # A retention of zero asks to keep no job at all, so not even the last success stays.
     is_retention_zero = target.cutoff >= now
     if target.kind != "succeeded" or is_retention_zero or not names:
         return set()
