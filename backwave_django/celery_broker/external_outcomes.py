@@ -52,13 +52,10 @@ _PROCESS_EXIT_ERRORS: Final = {"SystemExit", "KeyboardInterrupt"}
 def report_outcome_to_celery(event: OutcomeEvent) -> None:
     """Report a job that ended outside Celery's tracer (as by a timeout) to Celery's handlers."""
     history = ports.get_ports().monitor.read_history(event.job_id)
-    is_requeued = history is not None and history.record.state is not event.state
-    if (
-        history is None
-        or is_requeued
-        or tables.read_stored_values([task_ended_marker_key(event.job_id)])
-    ):
-        return
+    if history is None or history.record.state is not event.state:
+        return  # The job has been deleted or requeued since it ended.
+    if tables.read_stored_values([task_ended_marker_key(event.job_id)]):
+        return  # Celery already knows how the task has ended.
     try:
         message = Message.from_payload(history.payload)
     except UndecodablePayload:
@@ -70,6 +67,7 @@ def report_outcome_to_celery(event: OutcomeEvent) -> None:
     else:
         # A ``Request`` needs a task. This process lacks the real one, so a built-in task stands in.
         task = primary_celery_app().tasks["celery.map"]
+    # Each attempt before the last one counts as a retry. A job that never started has had none.
     retries = count_retries(message, attempts=max(event.attempt - 1, 0))
     try:
         request = message.to_celery_request(task, event.job_id, retries=retries)
@@ -86,6 +84,8 @@ def report_outcome_to_celery(event: OutcomeEvent) -> None:
     else:
         report = _report_failure
     _show_stack_in_sentry(history)
+    # Celery may ask for this message to be sent again. It then needs an ID, a task name and the
+    # current number of retries.
     headers = {"id": request.id, "task": task.name} | message.headers | {"retries": retries}
     _report_and_enqueue_follow_ups(report, request, event, replace(message, headers=headers))
 
@@ -139,6 +139,10 @@ def _show_stack_in_sentry(history: JobHistory) -> None:
 
 
 def _report_revoked(request: Any, event: OutcomeEvent) -> None:
+    """Report a job that has expired or was cancelled.
+
+    Celery calls a task *terminated* if it was stopped while it was running.
+    """
     is_expired = event.cause is Cause.EXPIRED
     is_terminated = event.cause is Cause.OPERATOR and event.run is not None
     if is_expired:
@@ -161,6 +165,7 @@ def _read_termination_signal(event: OutcomeEvent) -> int:
     """
     name = termination_signal_key(event.job_id)
     stored = tables.read_stored_values([name]).get(name)
+    # The value is the signal's number, followed by the ID of the request to terminate.
     number = signal.SIGTERM if stored is None else int(stored.split()[0])
     return next((member for member in signal.Signals if member == number), number)
 

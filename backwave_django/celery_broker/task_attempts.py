@@ -128,13 +128,17 @@ class TaskAttempt:
         ``TransactionManagementError`` if closing rolls back a task that this task has sent.
         """
         if is_autocommit_off() or len(jobs_connection().atomic_blocks) > self._initial_atomic_depth:
-            try:  # A hook has begun a transaction, so it is left for a later hook to end.
+            # A hook has begun a transaction, so it is left for a later hook to end.
+            # ``trace_then_run_deferred_calls`` then checks that the sent tasks were committed.
+            try:
                 value = call()
             finally:
                 self.is_in_hook_transaction = True
             if is_autocommit_off() and job_exists(self.last_sent_job_id):
                 self._uncommitted_job_id = self.last_sent_job_id
             return value
+        # Only the task knows whether it has committed. So look for the job of its last message
+        # before and after closing the connection: if the job vanishes, it was rolled back.
         sent_job_id = None
         try:
             value = call()
@@ -160,7 +164,8 @@ class TaskAttempt:
             self.postponed_backend_calls = None
             if is_autocommit_off():
                 jobs_connection().close()
-        # The project may turn autocommit off for each new connection.
+        # Nothing else would commit the postponed calls, so they need autocommit. Closing was not
+        # enough for that, because the project may turn it off for each new connection.
         if calls and not jobs_connection().in_atomic_block:
             call_with_reconnect(lambda: jobs_connection().set_autocommit(True))
         if self._uncommitted_job_id is not None and not job_exists(self._uncommitted_job_id):
@@ -172,8 +177,10 @@ class TaskAttempt:
     def try_defer_message(self, job: NewJob, message: Message) -> bool:
         """Delay a retry or follow-up message until the task ends.
 
-        Return whether it was delayed.
+        Return whether it was delayed. No message is delayed while the result is being committed, or
+        after the task has been marked as ended.
         """
+        # A retry or a replacement has the task's own ID. Only a retry has a higher ``retries``.
         is_own = message.headers["id"] == self.request.id
         is_follow_up = self.has_returned and self.has_next_steps
         if self.is_ending or self._has_ended or not (is_own or is_follow_up):
@@ -213,7 +220,8 @@ class TaskAttempt:
         self.is_ending = True
         try:
             call_with_reconnect(commit)
-            self._has_ended |= is_final
+            if is_final:
+                self._has_ended = True
         finally:
             self.is_ending = False
 
@@ -230,6 +238,7 @@ def get_running_attempt(task_id: object) -> TaskAttempt | None:
 
 
 def _patch_chord_counting(backend: Any) -> None:
+    """Install ``_count_chord_member_once`` on a ``django-db`` backend that does not have it yet."""
     model = getattr(backend, "TaskModel", None)
     is_django_db = model is not None and model.__module__.startswith(f"{_DJANGO_RESULTS_APP}.")
     if is_django_db and "on_chord_part_return" not in vars(backend):
@@ -248,11 +257,16 @@ def _count_chord_member_once(
 ) -> None:
     """Count a finished chord member for the ``django-db`` backend, once even after a requeue.
 
-    After a failure, this keeps a copy of the chord's header, because the backend deletes it.
+    A chord runs its *body* once all members of its *header* have ended. The backend keeps a
+    counter, a row with the list of the members and the number of those that have not ended. It
+    deletes that row at zero, but a failed member may still be requeued and succeed after that. So
+    the first member that does not succeed saves a copy of the header: the counter's primary key and
+    the list. From then on, this function does the counting, with a marker for each counted member.
     """
     name = shorten_with_hash(f"header:{request.group}")
     saved_header = tables.read_stored_values([name]).get(name)
     if saved_header is None and state == states.SUCCESS:
+        # No member has failed yet, so none can be counted twice.
         original(request, state, *args, **kwargs)
         return
     model = apps.get_model(_DJANGO_RESULTS_APP, "ChordCounter")
@@ -268,15 +282,17 @@ def _count_chord_member_once(
         # wait for each other.
         if counter is None or header != saved_header:
             tables.write_value(name, header, is_final=False, keep_for=tables.MARKER_RETENTION)
-        number, _space, members = header.decode().partition(" ")
-        chord = f"{request.group}:{number}"
+        counter_pk, _space, members = header.decode().partition(" ")
+        chord = f"{request.group}:{counter_pk}"
         is_new = tables.try_create_marker(shorten_with_hash(f"counted:{chord}:{request.id}"))
         if counter is not None:
-            counter.count -= 1 if is_new else 0
+            if is_new:
+                counter.count -= 1
             if counter.count:
                 counter.save(update_fields=["count"])
                 return
             counter.delete()
+        # Each member has ended at least once, but a requeued one may be running again.
         results = model(group_id=request.group, sub_tasks=members).group_result(backend.app)
         is_ready = results.ready()
         outcome = "succeeded" if is_ready and results.successful() else "failed"

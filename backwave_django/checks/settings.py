@@ -90,6 +90,7 @@ def _check_prefixed_settings() -> CheckMessages:
 
 
 def _iter_keys(value: object) -> Iterator[str]:
+    """Yield the keys of nested dicts, at any depth and in upper case."""
     if isinstance(value, Mapping):
         for key, item in value.items():
             yield str(key).upper()
@@ -194,7 +195,7 @@ def check_unserved_queues(config: conf.Config) -> CheckMessages:
 
 def _suggest_serving(queues: list[str], config: conf.Config) -> str:
     group = config.groups.get("default") or next(iter(config.groups.values()))
-    # With weights, no queue starves. A group that has a strict order keeps it.
+    # Suggest a dict of weights, so that no queue starves, but a list if the order is strict now.
     weights = dict.fromkeys([*group.queues, *queues], 1) | dict(group.weights or {})
     has_strict_order = group.weights is None and len(group.queues) > 1
     value = json.dumps(list(weights) if has_strict_order else weights, ensure_ascii=False)

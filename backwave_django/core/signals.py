@@ -88,7 +88,7 @@ class DelaySignal(AttemptSignal):
         if isinstance(delay, timedelta):
             return delay
         maximum = MAX_DURATION if self.max_delay is None else self.max_delay
-        # A repeated header may have seconds as well as a date.
+        # A repeated header may have seconds as well as a date, and then the longer wait applies.
         seconds = [value for value in self._header_values if isinstance(value, float)]
         minimum = timedelta(seconds=min(max(seconds, default=0), maximum.total_seconds()))
         return min(max(delay - now, minimum), maximum)

@@ -85,7 +85,8 @@ class DeliveryStatuses:
             for address, *reply in decrypt(decode(entry))
         }
         if ctx.attempt == 1 and (refused := self.in_states("refused")):
-            # An operator has requeued the job, and may have removed the cause.
+            # The attempts count from 1 again after a requeue. The operator may have removed the
+            # cause, so the refused recipients are tried again.
             self.add({key: entry._replace(state="waiting") for key, entry in refused.items()})
 
     def in_states(self, *states: str) -> dict[str, RecipientStatus]:
@@ -140,6 +141,11 @@ class DeliveryStatuses:
         return f"the server {verb} for {recipient_count} ({codes}): see the job's output"
 
     def _update_job_output(self) -> None:
+        """List the waiting and refused recipients in the job's output.
+
+        A mail that meets no problem gets no output. An existing output is always replaced, so that
+        it does not go on naming recipients who have the mail by now.
+        """
         lines_by_state = {
             state: [
                 f"{_truncate(address)}: {reply.code} {_truncate(reply.text)}".strip()

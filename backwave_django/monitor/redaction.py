@@ -54,8 +54,10 @@ class _Unmasked(Struct):
         return mask_top_level(self.value, self.mask_string, self._defer)
 
     def _defer(self, item: object) -> object:
+        """Wrap an item of this value, so that it too is masked only if it is shown."""
+        # In a small dict, masking a string now costs less than another call from the encoder.
         if type(item) is str and type(self.value) is dict and len(self.value) <= MAX_ITEMS:
-            return self.mask_string(item)  # That costs less than another call from the encoder.
+            return self.mask_string(item)
         return _Unmasked(item, self.mask_string)
 
 
@@ -126,7 +128,10 @@ def render_mail_job_output(encoded: str | None, *, is_whole: bool = False) -> st
 
 
 def is_truncated_value(rendered: str) -> bool:
-    """Return whether a value that this module has rendered for a page is incomplete."""
+    """Return whether a value that this module has rendered for a page is incomplete.
+
+    A truncated value has ``MAX_CHARS`` characters and then a notice, so it is still too long.
+    """
     return len(rendered) > MAX_CHARS
 
 
@@ -143,7 +148,7 @@ def render_arguments_preview(payload: str | None, wire_name: str = "") -> str:
     if not (isinstance(call, dict) and isinstance(call.get("kwargs"), dict)):
         return "…"
     _args, named_arguments = mask_call(wire_name, (), call["kwargs"], _Unmasked)
-    line = "…" if call.get("args") else ""
+    line = "…" if call.get("args") else ""  # This stands for the arguments without a name.
     for name, value in named_arguments.items():
         separator = ", " if line else ""
         if isinstance(value, _Unmasked) and isinstance(event := value.value, OutcomeEvent):
@@ -193,6 +198,11 @@ def _render_encoded_value(
     shows_values: bool = True,
     is_whole: bool = False,
 ) -> str:
+    """Decode a stored value, and return the JSON of ``transform(value)``, or why there is none.
+
+    For a page, the JSON is indented and truncated. With ``is_whole``, it is complete and on one
+    line. Without ``shows_values``, not even the ``kwargsrepr`` of a Celery task is quoted.
+    """
     if encoded is None:
         return ""
     try:

@@ -143,9 +143,11 @@ def on_jobs(
             action, apply_action, act_on_parts, with_parts, side_effects.parts
         )
     if action == "requeue":
-        requeue = partial(act_on_parts, "requeue", lifts_marks=False)
+        # A *gatherer* waits for its parts, and may have failed with them. Gatherers are requeued
+        # with the options of parts, but the marks of their own workflows still apply.
+        requeue_gatherers = partial(act_on_parts, "requeue", lifts_marks=False)
         apply_action = RequeueWithGatherers(
-            apply_action, requeue, with_gatherers, side_effects.parts
+            apply_action, requeue_gatherers, with_gatherers, side_effects.parts
         )
     if action == "requeue" and (with_parts or with_gatherers or repeats_steps(options)):
         # The job must not start before its parts and events are as the caller wants them.
@@ -198,6 +200,7 @@ def _run_in_batches(
     chosen: Mapping[str, str] | None = None,
     **options: Any,
 ) -> Iterator[ActionAnswer]:
+    """Yield the results of ``apply_action``, batch by batch, and keep the audit log's summary."""
     repeat_succeeded = None
     if action == "requeue":
         repeat_succeeded = options.pop("repeat_succeeded", None)
@@ -228,8 +231,7 @@ def _options_for_single_requeue(
     A bulk requeue skips a job if another with its unique key has succeeded since, or has failed
     with newer arguments. A single job runs anyway, unless ``repeat_succeeded`` is false.
     """
-    has_caller_decided = repeat_succeeded is not None
-    if has_caller_decided:
+    if repeat_succeeded is not None:  # ``may_repeat`` already has the caller's decision.
         return {"allows_outdated": repeat_succeeded is not False}
     return {"allows_outdated": True, "may_repeat": batch}
 

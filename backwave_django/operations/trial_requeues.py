@@ -24,7 +24,8 @@ from backwave_django.operations.bulk import on_jobs, redact_conditions, tally
 from backwave_django.operations.requeues import find_outdated, find_repeats, find_stopped_steps
 lazy from backwave_django.operations.closed_owners import find_jobs_of_closed_owners
 
-#: The job that requeues the rest stores ``repeat_succeeded`` in this tag, not among its options.
+#: The job that requeues the rest stores ``repeat_succeeded`` in this tag, not among its options,
+#: because pumps of earlier releases would refuse an option that they do not know.
 _REPEAT_SUCCEEDED_TAG: Final = "backwave.repeat_succeeded"
 
 
@@ -65,7 +66,8 @@ def start_trial_requeue(
     """Start a trial: requeue a few of up to 10,000 jobs now, and the rest if these succeed.
 
     Return the results for the first jobs, and the number of jobs that follow. The first jobs have
-    the most common error message. No job follows if none of them could be requeued.
+    the most common error message. No job follows if none of them could be requeued. ``flags`` are
+    further options of ``on_jobs``, such as ``with_parts``.
     """
     # Jobs that will be skipped get their result now, and do not count towards the trial size.
     repeats = set() if repeat_succeeded else find_repeats(job_ids)
@@ -89,7 +91,7 @@ def start_trial_requeue(
         requeued_ids = [answer.job_id for answer in answers if answer.result.changed]
         if not (requeued_ids and remaining_ids):
             return answers, 0
-        # If the first jobs succeed, a pump serves their queue.
+        # Use the queue of a first job: if that job succeeds, some pump must be serving its queue.
         parent = monitor.read_record(requeued_ids[0], using=get_config().database)
         assert parent is not None, "this transaction has locked the job"
         tags = {_REPEAT_SUCCEEDED_TAG: True} if repeat_succeeded else {}

@@ -87,7 +87,12 @@ def with_default_sql(name: str, value: str) -> str:
 
 
 def batch_wait_sql(columns: Collection[str], key: str = "%(batch_key)s") -> str:
-    """Return PostgreSQL's SQL that adds a new job's wait for its batch to the time before it."""
+    """Return PostgreSQL's ``+ interval`` that turns a new job's creation time into its due time.
+
+    A job of a batch is due a little later, so that others can join it. Its batch key, which the SQL
+    ``key`` gives, starts with that wait in milliseconds, as in ``500:<digest>``. The result is
+    empty if the insert's ``columns`` have no batch key.
+    """
     if "batch_key" not in columns:
         return ""
     return f" + COALESCE(split_part({key}, ':', 1)::int, 0) * interval '1 millisecond'"

@@ -111,11 +111,13 @@ def find_outdated_failures(session: Session, job_ids: Collection[UUID]) -> set[U
 
 
 def _is_outdated(job: NewerJobRow) -> bool:
+    """Return whether the newer job in this row really takes the place of the older one."""
     is_copy = job.is_same_call and RERUN_OF_TAG in dict_or_empty(json.loads(job.newer_tags))
     # A rerun with the same arguments does not make a failed job outdated.
     if is_copy and job.state is not JobState.SUCCEEDED:
         return False
-    # Earlier releases stored no policy, or "allow" for a rerun.
+    # The newest wins if either job has stored such a policy. Earlier releases stored no policy, or
+    # "allow" for a rerun. For a job without one, a ``debounce`` in its type's code counts too.
     rule = None if job.if_duplicate else getattr(registry.declared(job.wire_name), "unique", None)
     policies = {job.if_duplicate, job.newer_if_duplicate}
     if policies.isdisjoint(NEWEST_WINS_POLICIES) and not (rule and rule.debounce):
@@ -135,11 +137,13 @@ def find_jobs_already_done(session: Session, job_ids: Collection[UUID]) -> set[U
 
 
 def _has_succeeded_in_same_tenant(session: Session, job: _AlreadyDoneCandidateRow) -> bool:
-    # Earlier releases stored no policy.
+    """Return whether a later success that the SQL has found counts for ``job``."""
+    # Earlier releases stored no policy, so only the code can tell that such a job is in a line.
     rule = None if job.if_duplicate else getattr(registry.declared(job.wire_name), "unique", None)
     if rule and rule.if_duplicate == "wait" and not rule.debounce:
         return False
     tenant = extract_tenant_tags(json.loads(job.tags))
+    # A purged success has left no tenant to compare, and a job without a tenant matches any.
     if job.key_has_succeeded or not tenant:
         return True
     successes = session.executor.fetch(_SELECT_LATER_SUCCESS_TAGS, {"job": job.id})

@@ -54,7 +54,10 @@ def find_worker_group(queue: str) -> GroupSettings:
 
 
 def groups_by_retry_policy(queues: tuple[str, ...]) -> list[GroupSettings]:
-    """Return one worker group for each different ``RETRY`` that these queues have."""
+    """Return one worker group for each different ``RETRY`` that these queues have.
+
+    A pump has only one default retry policy, so the harness runs a pump for each of these groups.
+    """
     default_group = get_harness_worker_group()
     by_retry: dict[Retry, list[str]] = {}
     for queue in queues:
@@ -77,6 +80,10 @@ class InlinePump:
 
     ``run`` runs one attempt for the pump with the given ID, and returns the events for that pump.
     If ``run`` returns ``None``, the pump dies immediately with all jobs that it has claimed.
+
+    ``attempts`` is how many attempts earlier pumps have run at this time, which count towards
+    ``MAX_ATTEMPTS_PER_INSTANT``. With ``ends_batch_waits``, jobs that only wait for their batches
+    run too.
     """
 
     def __init__(
@@ -124,6 +131,7 @@ class InlinePump:
         # but a harness has no other pumps.
         while self._store.expire_leases(limit=SWEEP_BATCH, now=self._clock.now()).full:
             continue
+        # ``InboxEmpty`` only prompts the driver to do whatever is due, such as a claim.
         self._handle_event(e.InboxEmpty())
         while self._has_work():
             self._handle_event(e.InboxEmpty())
@@ -141,6 +149,11 @@ class InlinePump:
             self._process_item(self._pending.popleft())
 
     def _process_item(self, item: _PendingItem) -> None:
+        """Run a command, or pass an event to the driver.
+
+        The store's answers and the driver's commands go to the front of the queue, so they are
+        handled before the ends of further attempts, which go to its back.
+        """
         match item:
             case ReportAndClaim():
                 first, second = self._client.run_report_and_claim(item)
@@ -160,6 +173,8 @@ class InlinePump:
                 | c.WarnOfOverlap()
                 | c.Exit()
             ):
+                # These concern a running job or a pump that is stopping. Here, each job has ended
+                # before the driver's next step, and nothing asks the pump to stop.
                 raise AssertionError(f"{item}: no body runs while the driver is asked")
             case _:
                 self._pending.extendleft(reversed(self._dispatch_to_store_or_driver(item)))

@@ -95,9 +95,9 @@ def search_term_condition(term: str) -> Q:
     # A list of IDs lets the database use the primary key. If there are too many IDs for a list,
     # the jobs are so frequent that a scan soon finds them.
     ids = list(named_ids[: _MAX_INLINED_IDS + 1])
-    by_name = Q(pk__in=ids if len(ids) <= _MAX_INLINED_IDS else named_ids)
+    by_key = Q(pk__in=ids if len(ids) <= _MAX_INLINED_IDS else named_ids)
     if by_id := short_id_condition(term):
-        return by_id | by_name
+        return by_id | by_key
     words = strip_invisible(term).lower().split()
     names = {name for name, _version in registry.payload_versions()}
     matching_types = {
@@ -110,8 +110,8 @@ def search_term_condition(term: str) -> Q:
         for name in sorted(matching_types | {stored_job_name(strip_invisible(term), names)})
     ]
     if parse_id_or_none(term):  # The job of a Celery task is about the task's ID.
-        by_name |= Q(about=strip_invisible(term))
-    return reduce(or_, type_conditions[:MAX_CHOICES]) | by_name
+        by_key |= Q(about=strip_invisible(term))
+    return reduce(or_, type_conditions[:MAX_CHOICES]) | by_key
 
 
 def _job_ids_by_unique_key_or_wait(term: str) -> QuerySet[Job, UUID]:

@@ -243,6 +243,7 @@ def warn_steps_skipped_by_cancel(target: JobSelection) -> Iterator[str]:
     elif target.count_in_states(frozenset({JobState.LEASED})) and monitor.has_any_saved_progress(
         ids
     ):
+        # A job saves the names of those steps only at a wait, so a running one may have none yet.
         yield _("A cancelled job runs no further steps, not even those in a finally block.")
 
 

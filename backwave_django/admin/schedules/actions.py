@@ -98,9 +98,11 @@ def _build_spec(row: Schedule | None, values: Mapping[str, Any]) -> ScheduleSpec
     dates = {"start_at": values["start_at"] or None, "end_at": values["end_at"] or None}
     policies = {"catch_up": values["catch_up"], "no_overlap": values["no_overlap"]}
     if row is not None and values["wire_name"] not in schedulable_types():
+        # The job type is no longer schedulable, so only the times and the policies may change.
         rule = add_dates(parse_schedule_rule(cron, every, timezone), **dates)
         return replace(to_schedule_row(row).spec, rule=rule, **policies)
-    # The form has no arguments if the user may not see them. The stored ones are kept then.
+    # The form has no arguments if the user may not see them. The stored ones are then checked
+    # as if they had been entered, and the stored payload is kept exactly as it is.
     kept = row if "arguments" not in values else None
     spec = build_operator_schedule_spec(
         name=values["name"],
@@ -120,6 +122,7 @@ def _build_spec(row: Schedule | None, values: Mapping[str, Any]) -> ScheduleSpec
 
 
 def _build_form(*args: Any, **kwargs: Any) -> ActionForm:
+    """Return a ``ScheduleForm``. Naming that class in an ``Action`` would import it at startup."""
     return ScheduleForm(*args, **kwargs)
 
 

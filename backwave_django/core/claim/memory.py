@@ -81,7 +81,11 @@ class ClaimCache:
         self._last_claim_at = FIRST_POSITION.due_at
 
     def follow_clock(self, now: datetime) -> None:
-        """Distrust what was learnt at a later time than ``now``."""
+        """Note the time of a claim, and distrust the cache if the clock has gone back.
+
+        After a large step back, everything is forgotten. After a small one, the shelved jobs are
+        read again.
+        """
         if now + _MAX_CLOCK_JITTER < self._last_claim_at:
             self.queues.clear()
         elif now < self._last_claim_at:
@@ -109,9 +113,9 @@ class ClaimCache:
 
 
 class _Candidate(NamedTuple):
-    """A subqueue that may be forgotten. ``place`` is its rank among those that wait with it."""
+    """A subqueue that may be forgotten. ``place`` is its rank in its line, from 0."""
 
-    #: Whether it is blocked, and when its key may open.
+    #: Whether it is blocked, and when its key may open. The lowest value is the most urgent.
     urgency: tuple[bool, datetime]
     place: int
     priority: int
@@ -135,7 +139,12 @@ def _forget_all_but(count: int, backlogs: Iterable[LevelBacklog], *, now: dateti
 
 
 def _iter_candidates(backlog: LevelBacklog, *, now: datetime) -> Iterator[_Candidate]:
+    """Yield the keyed subqueues of a level, line by line. The plain subqueue is never forgotten.
+
+    A key without an opening time, such as one whose limit is 0, counts as the last to open.
+    """
     never = datetime.max.replace(tzinfo=now.tzinfo)
+    # ``key`` is what a line waits for, and is ``None`` for the line of the ready subqueues.
     for key, order in ((None, backlog.ready), *backlog.blocked.items()):
         opens_at = now if key is None else backlog.openings.earliest_opening(key, now=now) or never
         for place, head in enumerate(_in_order_of_turns(order)):

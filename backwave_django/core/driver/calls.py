@@ -31,7 +31,11 @@ class _Call(Struct):
 
 
 class HeldCalls:
-    """The calls of one pump, by their leaders' leases. A job that runs alone is a call too."""
+    """The calls of one pump, by their leaders' leases.
+
+    A batch job that runs alone is a call without followers. Jobs without ``batch`` have no entry
+    here, and the methods pass their leases and outcomes through unchanged.
+    """
 
     def __init__(self) -> None:
         self._calls: dict[UUID, _Call] = {}
@@ -51,7 +55,10 @@ class HeldCalls:
             self._judge.record_success(call.leader)
 
     def count_followers(self, *, leaving: Iterable[UUID] = ()) -> dict[str, int]:
-        """Count the followers of each job type, except those whose leaders are ``leaving``."""
+        """Count the followers of each job type, which take no slots but have a budget of their own.
+
+        ``leaving`` has the leaders whose outcomes are about to be reported. Those are left out.
+        """
         counts: dict[str, int] = {}
         for lease_id in self._calls.keys() - leaving:
             call = self._calls[lease_id]
@@ -80,7 +87,10 @@ class HeldCalls:
         return tuple(expanded)
 
     def find_leaders(self, lease_ids: Iterable[UUID]) -> list[UUID]:
-        """Return these leases, and those that lead the calls of any followers among them."""
+        """Return these leases, and those that lead the calls of any followers among them.
+
+        The store may name any lease of a call, but the driver knows only that of the leader.
+        """
         wanted = dict.fromkeys(lease_ids)
         leaders = [
             lease_id

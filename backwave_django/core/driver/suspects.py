@@ -75,7 +75,12 @@ class TrialScheduler:
         on_loop: frozenset[str],
         now: datetime,
     ) -> None:
-        """Let claimed suspects wait. Those already waiting may now be part of a crowd."""
+        """Let claimed suspects wait, and choose the limits of their trials.
+
+        ``on_loop`` names the async job types. The suspects that are already waiting may now be part
+        of a crowd, so their limits are chosen again. ``at_once`` never falls, so a crowd does not
+        slow down as its members start.
+        """
         waiting = self._held.waiting
         for job in jobs:
             charges = claim.charges.get(job.lease_id, ())
@@ -105,6 +110,7 @@ class TrialScheduler:
             return ()
         self.check_at = now + _CHECK_INTERVAL
         chosen = self._choose_next(now=now) or self._end_long_waits(now=now)
+        # A suspect may be both urgent and chosen, and must start only once.
         ready = {each.job.lease_id: each for each in (*self._find_urgent(now=now), *chosen)}
         starting = self._select_within_rates(ready.values(), now=now)
         unmarked = [each for each in self._held.waiting.values() if not each.is_marked]
@@ -122,7 +128,11 @@ class TrialScheduler:
     def record_result(
         self, request: TrialRequest, result: TrialResult, *, now: datetime
     ) -> AdmittedSuspects:
-        """Return the suspects that the store has let start, unless they were released meanwhile."""
+        """Return the suspects that the store has let start, unless they were released meanwhile.
+
+        The suspects that the store has refused go back to the queue. So do all waiting ones, with a
+        delay, if another pump's trial has been in their way for ``MAX_TRIAL_WAIT``.
+        """
         held = self._held
         for suspect in filter(None, map(held.waiting.get, request.waiting)):
             suspect.is_marked = True
@@ -132,6 +142,7 @@ class TrialScheduler:
         if result.blocked_since and now - result.blocked_since >= MAX_TRIAL_WAIT:
             self._postpone(list(held.waiting), blocked_since=result.blocked_since, now=now)
         started = [held.waiting.pop(each) for each in result.started if each in held.waiting]
+        # Trials with the same limits share ``limits.processes``. Any further ones get no process.
         processes = Counter(trial.limits for trial in self.running.values() if trial.has_process)
         self._full_at = {key: at for key, at in self._full_at.items() if at > now}
         for suspect in started:
@@ -168,8 +179,10 @@ class TrialScheduler:
         room = Fraction(1) - sum(Fraction(count, at_once) for at_once, count in trials.items())
         waiting = self._held.waiting.values()
         chosen = []
-        # A first trial has been lost, perhaps because a whole round of them takes too much memory.
+        # A suspect that waits for its second trial was lost in its first, perhaps because so many
+        # trials at once take too much memory. First trials then leave half of the room free.
         is_wary = any(suspect.limits == SECOND_TRIAL for suspect in waiting)
+        # Among suspects with as many losses, those with a deadline go first.
         for suspect in sorted(waiting, key=lambda each: (each.job.lost, not each.job.deadline)):
             room -= Fraction(1, suspect.limits.at_once)
             must_stay_free = Fraction(1, 2) if is_wary and suspect.limits == FIRST_TRIAL else 0
@@ -196,7 +209,13 @@ class TrialScheduler:
     def _select_within_rates(
         self, suspects: Iterable[WaitingSuspect], *, now: datetime
     ) -> list[WaitingSuspect]:
-        """Keep suspects from starting in one burst, after a normal rate has spaced their claims."""
+        """Return the suspects that may start now under their normal (not strict) rates.
+
+        A rate has spaced out their claims, but they have waited since, and could all start in one
+        burst. So unless it was claimed just now, each needs a token from the pump's own buckets,
+        ``_full_at``. This works on a copy, because a token is only used up once the store has let
+        the trial start.
+        """
         full_at = dict(self._full_at)
         selected = []
         for suspect in suspects:
@@ -210,7 +229,12 @@ class TrialScheduler:
         return selected
 
     def _end_long_waits(self, *, now: datetime) -> list[WaitingSuspect]:
-        """Return the suspects that start although there is no room, and postpone the others."""
+        """Return the suspects that start although there is no room.
+
+        There are none before the *stall*, which is when no suspect has had a turn for
+        ``MAX_TRIAL_WAIT``. From then on, suspects that must run alone go back to the queue, and so
+        do all others while a trial is running alone.
+        """
         stalled_at = self._last_turn_at + MAX_TRIAL_WAIT
         waiting = self._held.waiting
         if now < stalled_at:
@@ -232,6 +256,10 @@ class TrialScheduler:
         ]
 
     def _postpone(self, lease_ids: list[UUID], *, blocked_since: datetime, now: datetime) -> None:
+        """Send waiting suspects back to the queue, for as long as they have been blocked so far.
+
+        The delay is at most ``MAX_TRIAL_POSTPONEMENT``, and half the time left until a deadline.
+        """
         longest = min(now - blocked_since, MAX_TRIAL_POSTPONEMENT)
         for lease_id in lease_ids:
             deadline = self._held.waiting[lease_id].job.deadline

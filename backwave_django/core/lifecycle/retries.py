@@ -135,6 +135,7 @@ class Retry(SettingsSection):
         try:
             super().__post_init__()
         except InvalidOption as error:
+            # A number or a duration is just invalid. Any other value counts as the wrong type.
             if isinstance(error.value, int | float | timedelta):
                 raise
             raise InvalidOptionType(error.option, error.value, error.hint) from None
@@ -267,7 +268,8 @@ def plan_retry(
     if job.spent and job.retrying_since:
         since = job.retrying_since
     else:
-        # Hours of saved work must not count as hours of failing.
+        # This is the first failure, so the job's age starts here. If the attempt has saved
+        # progress, it starts at the attempt's end: hours of work are not hours of failing.
         since = failed_at if job.has_progressed else started_at
     until = since + policy.max_age
     time_left = until - failed_at

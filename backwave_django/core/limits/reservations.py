@@ -44,7 +44,9 @@ def plan_reservations(
 ) -> dict[str, Reservation | None]:
     """Return, by limit key, the next starts to reserve for blocked jobs. ``None`` ends one.
 
-    ``last_used`` has the last start in a reserved slot for each queue and key, single or joined.
+    ``last_used`` has the last start in a reserved slot, by queue and key. Such a key is either one
+    limit key, or all those of a subqueue, joined into one string as its jobs store them.
+    ``next_claim_within`` is how long the pump may take to claim again, and so to renew.
     """
     changes: dict[str, Reservation | None] = {}
     adjusted_waiters = [
@@ -61,6 +63,8 @@ def plan_reservations(
             # The key is not reserved for this waiter, which takes it if it outranks any rival.
             if current is None or not current.is_for(waiter.subqueue):
                 rival = current and current.waiter
+                # Against another queue, the rival has waited only since its own queue last used a
+                # reservation of this key.
                 if rival and rival.subqueue.queue != waiter.subqueue.queue:
                     rival = _reset_wait_time(rival, [key], last_used)
                 if key in keys_to_reserve and (rival is None or _outranks(waiter, rival, now)):
@@ -90,7 +94,11 @@ def _inherit_wait_time(waiter: BlockedSubqueue, holder: BlockedSubqueue | None) 
 def _keys_that_reset_wait_time(
     waiter: BlockedSubqueue, capacities: Mapping[str, Capacity]
 ) -> list[str]:
-    """Return the keys under which a reserved start in a waiter's queue restarts its wait."""
+    """Return the keys under which a reserved start in a waiter's queue restarts its wait.
+
+    The waiter's own joined key always counts. A single key counts only if another queue uses it
+    too, because only then does the waiter's whole queue have to take turns with others.
+    """
     queue = waiter.subqueue.queue
     stored = waiter.subqueue.key or ""
     return [
@@ -106,6 +114,7 @@ def _keys_that_reset_wait_time(
 def _reset_wait_time(
     waiter: BlockedSubqueue, keys: Iterable[str], last_used: Mapping[QueueAndKey, datetime]
 ) -> BlockedSubqueue:
+    """Move ``waiter.since`` up to its queue's last reserved start under any of ``keys``."""
     starts = (last_used.get((waiter.subqueue.queue, key), waiter.since) for key in keys)
     return waiter._replace(since=max((waiter.since, *starts)))
 
@@ -131,11 +140,17 @@ def _outranks(waiter: BlockedSubqueue, other: BlockedSubqueue, now: datetime) ->
 def _keys_to_reserve(
     waiter: BlockedSubqueue, capacities: Mapping[str, Capacity], *, now: datetime
 ) -> tuple[set[str], datetime]:
-    """Return the limit keys that blocked jobs should reserve, and when the jobs could start."""
+    """Return the limit keys that blocked jobs should reserve, and when the jobs could start.
+
+    The keys are those that the jobs have ``reserved`` and should keep, and at most one more of
+    those that are ``full``. The time follows from rates and holds alone, because nobody knows when
+    a running job will end.
+    """
     subqueue = waiter.subqueue
     keys = keys_needed_to_start(subqueue.key)
     limits = [capacities[key] for key in (queue_key(subqueue.queue), *keys) if key in capacities]
     start_at = max(capacity.opens_at() for capacity in limits)
+    # No reservation would help jobs that are on hold, or under a limit of 0.
     if any(capacity.held_until or capacity.limit.number == 0 for capacity in limits):
         return set(), start_at
     reservations = {key: capacities[key].reservation for key in keys}

@@ -295,7 +295,7 @@ class BoundOptions[**P, R]:
         job = self._build_job(args, kwargs, now=now, include_carried_values=include_carried_values)
         job_type = self._target
         options = self._options
-        if not (options.owner is None and job_type.owner is None and current_owner() is None):
+        if options.owner is not None or job_type.owner is not None or current_owner() is not None:
             even_if_closed = options.even_if_closed
             if even_if_closed is None and job_type.even_if_closed:
                 even_if_closed = True
@@ -354,6 +354,7 @@ class BoundOptions[**P, R]:
             "share": share,
             "about": about,
         }
+        # The commonest enqueue has no options and no unique key, and skips the work below.
         if options is NO_OPTIONS and rule is None:
             return NewJob(**fields, queue=job_type.queue, priority=job_type.priority)
         _warn_if_queue_is_unserved(wire_name, options.queue)
@@ -404,6 +405,7 @@ def _refuse_unfilled_key(
     names = api_suggestions.find_meant_parameters(key, job_type.parameters.names)
     if names and _has_value_after_dot(key, names[0], arguments):
         names = []
+    # A placeholder such as ``{order}`` is a mistake even if the job has no such parameter.
     for text in _PLACEHOLDER_PATTERN.findall(key) or names:
         if text in repr(arguments):
             continue
@@ -416,11 +418,11 @@ def _refuse_unfilled_key(
 
 
 def _has_value_after_dot(key: str, name: str, arguments: tuple[Any, ...]) -> bool:
-    """Return whether ``key`` is like ``"order.42"``, as opposed to ``"order.id"``."""
+    """Return whether ``key`` has a value after the dot (``"order.42"``), and not an attribute."""
     if not key.startswith(f"{name}."):
         return False
     attribute = key.removeprefix(f"{name}.").partition(",")[0]
-    if attribute in {"id", "pk"}:
+    if attribute in {"id", "pk"}:  # Any other attribute must exist on one of the arguments.
         return False
     return not any(hasattr(each, attribute) for each in arguments if not isinstance(each, str))
 

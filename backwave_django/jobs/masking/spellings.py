@@ -88,6 +88,8 @@ class KnownSecrets:
     """Masks the secrets that it was given, in a time that grows only with the text."""
 
     def __init__(self, forms: Collection[str]) -> None:
+        # ``_words`` has the short secrets, which are masked only as whole words. ``_strings`` has
+        # the others, which are masked anywhere.
         self._words = StringSet(min_chars=1)
         self._strings = StringSet(min_chars=_MIN_CHARS_INSIDE_WORDS)
         self.update(forms)
@@ -123,7 +125,8 @@ class KnownSecrets:
     def append_masked(self, masked: str, text: str) -> str:
         """Mask ``text``, and append it to a text that is already masked.
 
-        An encoded secret may have begun in the last word, so that word is searched again.
+        An encoded secret may have begun in the last word, so that word is searched again, but only
+        as far back as the longest secret could reach.
         """
         start = max(len(masked) - _MAX_ENCODED_GROWTH * self._strings.longest, 0)
         start = max(masked.rfind(" ", start) + 1, start)
@@ -143,6 +146,8 @@ class KnownSecrets:
         if not self:
             return len(text)
         end = self._find_beginning(text)
+        # Look for an escaped beginning too. The text may break off inside an escape, as in ``%2``,
+        # which cannot be decoded yet and is left out.
         if not text.endswith("\n") and _may_have_escapes(text):
             whole_escapes = _UNFINISHED_ESCAPE_PATTERN.sub("", text)
             for regex, decoder in _DECODERS.items():
@@ -150,7 +155,8 @@ class KnownSecrets:
                 if (start := self._find_beginning(decoded)) < len(decoded):
                     end = min(end, locate(start))
         if 0 < end < len(text) and not self._is_too_short(text):
-            # That beginning may be the end of a whole secret.
+            # That beginning may lie inside a complete secret, which a cut would split into two
+            # unmasked halves. So cut before that secret instead.
             for start, stop in sorted(self._find(text, depth=0, seen={text}), reverse=True):
                 if start < end < stop:
                     end = start
@@ -191,7 +197,11 @@ class KnownSecrets:
                     yield locate(start), locate(end)
 
     def _find_in_base64(self, text: str) -> Iterator[tuple[int, int]]:
-        """Decode all of ``text`` four times, because a group of Base64 may start anywhere."""
+        """Yield the spans of the secrets that ``text`` has in Base64.
+
+        All of ``text`` is decoded four times, because a group of four digits may start anywhere.
+        Each span is scaled back from bytes to digits, and rounded outwards.
+        """
         encoded = text.encode("ascii", "replace").translate(_TO_BASE64_DIGITS)
         for offset in range(4):
             padded = encoded[offset:] + b"A" * ((offset - len(encoded)) % 4)
@@ -209,6 +219,7 @@ def list_forms(secrets: Iterable[str]) -> list[str]:
 
 
 def _may_have_other_forms(text: str) -> bool:
+    """Return whether ``_iter_forms`` is worth calling: a plain token has no form but itself."""
     return not text.isascii() or any(mark in text for mark in ("://", *"=@\"'", *whitespace))
 
 

@@ -93,6 +93,7 @@ class SyncCallThreads:
                 logger.warning("%s: could not start a thread", self._name, exc_info=True)
 
     def _run_thread_loop(self) -> None:
+        """Serve waiting attempts in turn. One that has further calls goes to the back."""
         while (sync_calls := self._wait_for_next_executor()) is not None:
             sync_calls.run()
             with self._condition:
@@ -100,6 +101,7 @@ class SyncCallThreads:
                 if sync_calls.has_queued_calls():
                     self._waiting.append((time.perf_counter(), sync_calls))
                 if sync_calls.is_replaced:
+                    # This thread was stuck, and no longer counts towards the maximum, so it ends.
                     sync_calls.is_replaced = False
                     self._wake_or_start_thread()
                     return

@@ -88,13 +88,21 @@ class AttemptLink:
         self._send(event=encode_end_event(event), is_last=is_last)
 
     def apply(self, *messages: dict[str, Any]) -> None:
-        """Apply the pump's messages to the attempt: lease renewals, shutdown and cancellation."""
+        """Apply the pump's messages to the attempt, according to their keys.
+
+        - ``lease``: until when the lease now lasts, and whether it is lost.
+        - ``stop``: the pump is shutting down. The value is the number of seconds left.
+        - ``cancel``: why the job must stop. The answer has the log so far, in case it never does.
+        - ``halt``: the pump is about to kill this process.
+        """
         for message in messages:
             if "lease" in message:
                 until, self.assignment.has_lost_lease = message["lease"]
                 self.assignment.renewed_until = until and datetime.fromisoformat(until)
             if "stop" in message:
                 self.assignment.signals.notify_shutdown(timedelta(seconds=message["stop"]))
+            # ``time_out`` also cancels the job's SQL, which must not hit the commit of an atomic
+            # job's success. Such a job is only asked to stop.
             if message.get("cancel") == CancelReason.TIMEOUT and not self.assignment.committing:
                 frames = read_stacks(self.assignment, owns_process=True)
                 self.assignment.time_out()
@@ -128,6 +136,7 @@ class AttemptLink:
                 is_closed = self._channel.closed
                 messages = [{"permit": None}] if is_closed else self._channel.wait_for_messages()
                 self.apply(*messages)
+                # A permit has the two times between which the call may begin. A refusal is None.
                 for window in (message["permit"] for message in messages if "permit" in message):
                     answer.set_result(window and CallWindow(*map(datetime.fromisoformat, window)))
 

@@ -103,7 +103,8 @@ class MainThreadDispatcher(Dispatcher):
         """Ask the job to stop. After a timeout or a lost lease, stop the pump too."""
         assignment = self._running.get(lease_id)
         is_discarded = reason in {CancelReason.TIMEOUT, CancelReason.LEASE_LOST}
-        # Only a job in its own process has ``start_timeout``. Such a job can be killed.
+        # Only a job in its own process has ``start_timeout``. Such a job can be killed, so it
+        # cannot block the main thread for good, and the pump may go on.
         is_on_main_thread = assignment is not None and assignment.start_timeout is None
         if is_discarded and is_on_main_thread:
             self._pump.inbox.put(FinishRequested(when_idle=False))
@@ -111,7 +112,7 @@ class MainThreadDispatcher(Dispatcher):
 
     def close(self) -> None:
         """Make the main thread leave its worker loop after the current job."""
-        self._work_queue.put([None] * len(self._threads))
+        self._work_queue.put([None] * len(self._threads))  # ``None`` tells a worker to end.
 
     def _start_thread(self, work: Callable[[], object]) -> threading.Thread:
         self._main_thread.start(work)

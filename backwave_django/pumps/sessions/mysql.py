@@ -126,6 +126,7 @@ class PersistentMySQLSession(MySQLSession):
             self._selector.register(raw.fileno(), selectors.EVENT_READ)
         self._has_custom_setup = is_overridden_by_engine(wrapper, "init_connection_state")
         self._may_be_replica = may_be_replica(wrapper)
+        # A job can change these two on the raw connection, where no query would show it.
         self._client_state = raw.cursorclass, raw.encoding
         self._initial_state = self._state = self._read_state(may_give_up=False)
 
@@ -169,7 +170,11 @@ class PersistentMySQLSession(MySQLSession):
         return not state.is_read_only or bool(initial.is_read_only and self._may_be_replica)
 
     def _read_state(self, *, may_give_up: bool) -> _State | None:
-        """Return the session's state, or ``None`` after an error or a timeout."""
+        """Return the session's state, or ``None`` after an error or a timeout.
+
+        With ``may_give_up``, this waits at most ``PING_TIMEOUT_SECONDS`` for the answer. That needs
+        the socket, so it has no effect with PyMySQL.
+        """
         raw = self.raw
         with suppress(raw.Error):
             if self._selector is None:
@@ -202,7 +207,11 @@ def _read_server_attributes(wrapper: BaseDatabaseWrapper) -> dict[str, Any]:
 
 
 def _identify_server(raw: Any) -> _Server | None:
-    """Return the server, or ``None`` unless ``raw`` has a session there to itself."""
+    """Return the server, or ``None`` unless ``raw`` has a session there to itself.
+
+    Behind a proxy that shares sessions, the ID that the driver got when it connected differs from
+    the one that the server reports.
+    """
     try:
         with raw.cursor() as cursor:
             cursor.execute(_SELECT_SERVER)

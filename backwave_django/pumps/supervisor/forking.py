@@ -83,6 +83,7 @@ class ForkTemplate:
 
 
 def _serve_fork_requests(requests: socket.socket, run: Callable[[int], int]) -> int:
+    """Be the template: fork a watcher for each request, until the supervisor has ended."""
     os.setpgid(0, 0)  # A terminal's Ctrl-C is for the supervisor.
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
     # A service manager may signal every process. The template must outlive the pool.
@@ -106,6 +107,10 @@ def _serve_fork_requests(requests: socket.socket, run: Callable[[int], int]) -> 
 def _fork_and_report_exit(
     run: Callable[[int], int], handlers: dict[signal.Signals, Any], descriptor: int, reports: int
 ) -> int:
+    """Be the watcher: fork the process, and write its pid and later its exit code to ``reports``.
+
+    The process gets back the signal ``handlers`` that the template has replaced.
+    """
     pid = os.fork()
     if pid == 0:
         os.close(reports)

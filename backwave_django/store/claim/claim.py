@@ -71,6 +71,8 @@ def finish_claim(
     )
     if not request.batch_sizes:
         return result
+    # A new job of a batch is due a little later, so that others can join it. If the claim has found
+    # nothing else, a pump that ``ends_batch_waits`` makes such jobs due now, and claims again.
     has_only_later_jobs = result.exhausted and result.next_due and not result.jobs
     may_end_waits = request.ends_batch_waits and has_only_later_jobs
     if may_end_waits and end_batch_waits(session, request.queues, now=now):

@@ -56,7 +56,8 @@ def _select_lane_sql(jobs: str, *, shelf: str = "") -> str:
     """Return the SELECT of the first, the last due and the next job among a lane's ``jobs``.
 
     The search for the last due job stops at ``recent``, because shelving leaves many dead entries
-    before that. The claim needs that job's time only to notice new arrivals.
+    before that. The claim needs that job's time only to notice new arrivals. ``shelf`` is the
+    column that precedes the due time in the index of keyed jobs, and so in the ORDER BY too.
     """
     of_lane = f"{jobs} AND j.queue = l.queue AND j.priority = l.priority"
     ascending, descending = (f"{shelf}, ", f"{shelf} DESC, ") if shelf else ("", "")
@@ -74,7 +75,10 @@ def _select_lane_sql(jobs: str, *, shelf: str = "") -> str:
 
 
 def _find_new_priority_sql(jobs: str, *, order: str) -> str:
-    """Return SQL that looks on both sides of a lane, and so avoids the lane's dead entries."""
+    """Return SQL for a priority in a lane's range that has a job, other than the lane's own.
+
+    It looks below and above the lane separately, and so avoids the lane's dead entries.
+    """
     below, above = (
         f"""(SELECT j.priority FROM {jobs} AND j.queue = l.queue
       AND {side} AND j.due_at >= %(since)s ORDER BY {order} LIMIT 1)"""  # noqa: S608 - constants
@@ -118,7 +122,8 @@ class PartialSurveys(Struct):
     rows: dict[str, list[SurveyRow]] = field(default_factory=dict)
     #: The queues with notifications, and until when their senders suppress further ones.
     announced_until: dict[str, datetime] = field(default_factory=dict)
-    #: The complete survey has covered the shelves before ``first_shelf``.
+    #: The complete survey has covered the shelves before ``first_shelf``. Shelves are numbered in
+    #: order, and ``newest_shelf`` is the highest number that any read has seen.
     first_shelf: int = PARKED_SHELF
     newest_shelf: int = PARKED_SHELF
 
@@ -144,6 +149,8 @@ class PartialSurveys(Struct):
         that job may be below the floor, so the next complete survey is brought forward.
         """
         pace = session.get_state(SurveyPace)
+        # A partial survey needs a recent complete one of the same queues, and a pump that can
+        # afford to overlook a job for a while.
         may_be_partial = self.rows and request.may_overlook_for and not pace.is_due(now=now)
         if not (may_be_partial and self.requested == frozenset(request.queues)):
             return None
@@ -151,6 +158,8 @@ class PartialSurveys(Struct):
         self._read(session, queues, now=now)
         if not all(self._has_due_job(queue, -priority) for queue, priority in expected):
             pace.hurry()
+        # ``hurry`` may have made a complete survey due. And if all the queues that were read are
+        # paused by now, no fresh row has come back to tell the claim the time.
         if pace.is_due(now=now) or self.rows.keys().isdisjoint(queues):
             return None
         return [row for rows in self.rows.values() for row in rows]
@@ -160,7 +169,9 @@ class PartialSurveys(Struct):
     ) -> None:
         """Set the floors from the ``rows`` of a complete survey.
 
-        They are kept only if complete surveys are slow, or if the pump has many queues.
+        Floors pay off only if complete surveys are slow, or if the pump has many queues. Finding
+        them is part of the cost, so this decides in two steps. It finds them if surveys *may* be
+        slow, and keeps them if the total confirms that. Otherwise, the next survey is complete too.
         """
         tuning = session.tuning
         pace = session.get_state(SurveyPace)
@@ -190,6 +201,8 @@ class PartialSurveys(Struct):
         for row in rows:
             self.rows.setdefault(row.name, []).append(row)
         floors.queues = {name: floors.queues.get(name) or QueueFloors(recent) for name in self.rows}
+        # A lane with due jobs starts at the very beginning, and ``_read`` then raises its floor to
+        # its first job. The others start at ``recent``, as a job is due just before its commit.
         for name, of_queue in self.rows.items():
             lanes = {
                 Lane(name, row.priority, row.is_keyed): FIRST_POSITION if row.last_due else recent
@@ -198,7 +211,7 @@ class PartialSurveys(Struct):
             }
             queue = floors.queues[name]
             if len(queue.priorities) > _MAX_KEPT_PRIORITIES:
-                queue.priorities = {0}
+                queue.priorities = {0}  # Start again from the default priority.
             queue.priorities.update(lane.priority for lane in lanes)
             queue.default = recent
             queue.lanes = lanes
@@ -207,7 +220,10 @@ class PartialSurveys(Struct):
         return measure_cost(self._read(session, due, now=now) if due else ())
 
     def _choose_queues(self, session: Session, *, now: datetime) -> list[str]:
-        """Return the queues to read: all of them, or among many, those that may have due jobs."""
+        """Return the queues to read: all of them, or among many, those that may have due jobs.
+
+        Without wake-up notifications, any queue may have new jobs, so all are read.
+        """
         if len(self.rows) <= session.tuning.queues_always_surveyed or not session.hints:
             return list(self.rows)
         announced = self.announced_until
@@ -248,6 +264,8 @@ class PartialSurveys(Struct):
             **environment_sql_parameters(session),
         }
         found = session.executor.fetch(SELECT_LANES, parameters)
+        # The statement sees only new shelves, so keep each queue's last one from its old rows. A
+        # queue that is paused by now gets no new rows, and so drops out.
         last_shelves = {name: self.rows.pop(name)[0].last_shelf for name in queues}
         recent = JobPosition(now - margin)
         for row, first_due, first_id, newest_shelf, new_priority in found:
@@ -255,6 +273,7 @@ class PartialSurveys(Struct):
             first = JobPosition(first_due, first_id.int) if first_due and first_id else None
             queue = floors.queues[row.name]
             last_shelf = row.last_shelf or last_shelves[row.name]
+            # The floor rises to the lane's first job, but never beyond the commit margin.
             queue.lanes[Lane(row.name, row.priority, row.is_keyed)] = min(first or recent, recent)
             queue.has_shelves = last_shelf is not None
             self.rows.setdefault(row.name, []).append(
@@ -271,7 +290,11 @@ class PartialSurveys(Struct):
 
 
 def _divide_priorities(known: Collection[int]) -> dict[int, tuple[int, int]]:
-    """Divide all priorities into ranges, each of which has one of the ``known`` ones."""
+    """Divide all priorities into ranges, each of which has one of the ``known`` ones.
+
+    With 0 and 5 known, the range of 0 is everything up to 0, and that of 5 is everything from 1 on.
+    The lanes of each known priority search its range for new ones, so that none is missed.
+    """
     ordered = sorted(known)
     # Each range ends at its known priority, except that the last one goes on to the end. The bounds
     # are negated, like all stored priorities.

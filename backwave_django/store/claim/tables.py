@@ -99,6 +99,7 @@ class SqlClaimTables(ClaimTables):
         )
         pauses = session.get_state(PausedJobTypeCache)
         # On the fast path, newer jobs would overtake those that are still to be restored.
+        # So while there are any, the survey that is stored for it expires at once.
         ttl = timedelta(0) if pauses.has_more_to_restore else session.tuning.survey_every
         pause = session.tuning.survey_pace.pause_after(cost)
         session.get_state(FastPathCache).store_survey(queues, result, pause=pause, ttl=ttl, now=now)
@@ -130,7 +131,10 @@ class SqlClaimTables(ClaimTables):
         return pages.read_shelves(self._session, self._claimable, queue, after=after, size=size)
 
     def shelve(self, counts: Mapping[Level, int]) -> int:
-        """Shelve the newest due keyed jobs of these levels, unless they may be parked instead."""
+        """Shelve up to ``counts`` of each level's newest due keyed jobs, and return how many.
+
+        Nothing is shelved while paused jobs are being moved, as these jobs may be parked instead.
+        """
         if self.is_moving_paused_jobs:
             return 0
         # Finding the jobs, and reading their shelf afterwards, take about as many statements again.
@@ -148,7 +152,11 @@ class SqlClaimTables(ClaimTables):
     def list_subqueues(
         self, queue: str, *, limit: int, with_shelved: bool, one_per_share: bool
     ) -> Mapping[Subqueue, JobPosition] | None:
-        """Return the first keyed subqueues of a queue."""
+        """Return the first keyed subqueues of a queue, each with its first job.
+
+        Return ``None`` while paused jobs are being moved, because the subqueues may then be full of
+        jobs that ``read_jobs`` would pass over.
+        """
         if self.is_moving_paused_jobs:
             return None
         statement = LIST_SHARES if one_per_share else LIST_SUBQUEUES
@@ -187,7 +195,7 @@ class SqlClaimTables(ClaimTables):
         return capacity.load_capacities(self._session, self._request.declared, keys, now=self._now)
 
     def read_limit_changes(self, *, after: int) -> tuple[Collection[str], int]:
-        """Return the keys and patterns that operators have changed, and where to go on."""
+        """Return the keys and patterns changed since number ``after``, and the next ``after``."""
         return limit_changes.read_limit_changes(self._session, after=after, now=self._now)
 
     def announce_freed_slots(self) -> tuple[Collection[str], bool]:
@@ -214,7 +222,10 @@ class SqlClaimTables(ClaimTables):
         self._has_begun = False
 
     def lock(self, keys: Collection[str], *, wait_for: str | None = None) -> set[str]:
-        """Lock the keys that no other claim holds, until the end of the scope."""
+        """Lock the keys that no other claim holds until ``lock_scope`` ends, and return them.
+
+        The first call in a scope begins its transaction, and may wait a moment for ``wait_for``.
+        """
         session = self._session
         acquired = set()
         if not self._has_begun:
@@ -263,7 +274,11 @@ class SqlClaimTables(ClaimTables):
         return leased
 
     def lease_unlimited(self, subqueues: Sequence[Subqueue], *, limit: int) -> Sequence[LeasedJob]:
-        """Lease jobs from plain subqueues whose queues have no limit."""
+        """Lease jobs without a limit key or share, in queues that have no limit either.
+
+        The search uses this instead of ``lease`` for such jobs. They need no lock, so this runs
+        outside ``lock_scope``, and their leases are committed at once.
+        """
         session = self._session
         request = self._request
         now = self._now

@@ -108,6 +108,7 @@ class Requeuer(Struct):
     marks: Mapping[UUID, WorkflowMark] = field(default_factory=dict)
     #: Writes that cannot conflict. They are sent in one batch.
     _pending_job_rows: list[dict[str, Any]] = field(default_factory=list)
+    #: By child, the parents whose edges ``write`` marks as settled, and as still to be waited for.
     _ended_parents: dict[UUID, list[UUID]] = field(default_factory=dict)
     _awaited_parents: dict[UUID, list[UUID]] = field(default_factory=dict)
     _requeued: list[UUID] = field(default_factory=list)
@@ -128,6 +129,8 @@ class Requeuer(Struct):
         if failed:
             return ActionResult.REFUSED, failed_parents_message(failed)
         job = self.jobs[job_id]
+        # A dependent keeps a due time in the future, and so does a job that was cancelled before it
+        # ever ran. Any other job becomes due now.
         has_never_run = state is JobState.CANCELLED and job.run == 0
         return self._requeue_if_key_allows(job, keeps_due=has_never_run or not is_named)
 
@@ -136,7 +139,13 @@ class Requeuer(Struct):
     ) -> tuple[ActionResult, str]:
         """Requeue ``job`` unless its unique key forbids that.
 
-        It becomes due now, unless it ``keeps_due``, in which case a later due time stays.
+        It becomes due now, unless it ``keeps_due``, in which case a later due time stays. The first
+        of these cases decides:
+
+        1. The job belongs to a line, and the key has a holder: it goes to the end of the line.
+        2. The key is free but has succeeded since, and ``may_repeat`` lacks the job: a conflict.
+        3. The job is ``outdated``, or the key has a holder: a conflict.
+        4. Otherwise it is requeued, with a warning if it was found to repeat a success.
         """
         # Look for a holder before looking for a success, or a holder that succeeds in between would
         # be missed by both reads.
@@ -177,7 +186,7 @@ class Requeuer(Struct):
         return ActionResult.DONE, ""
 
     def find_unique_key_holder(self, job: LockedJob) -> UUID | None:
-        """Return the unfinished job that holds the job's unique key, if there is one."""
+        """Lock the job's unique key, and return the unfinished job that holds it, if any."""
         if job.unique_key is None:
             return None
         self.session.database.lock_unique_keys(
@@ -205,6 +214,7 @@ class Requeuer(Struct):
         if job.unique_key is None:
             self._pending_job_rows.append(row)
         else:
+            # Taking the key may violate its unique index, so write now, and in a savepoint.
             try:
                 with executor.transaction():
                     executor.execute(_REQUEUE_JOB, row)
@@ -229,7 +239,7 @@ class Requeuer(Struct):
         if self._requeued:
             self.session.executor.execute(_SETTLE_GATHER_DEPENDENCIES, {"jobs": self._requeued})
             free_slots_of_requeued_jobs(self.session, self._requeued)
-            if registry.source is not None:
+            if registry.source is not None:  # Celery's tasks lose their stored failures.
                 registry.source.forget_failures(self._requeued)
         self._pending_job_rows = []
         self._ended_parents = {}
@@ -286,7 +296,8 @@ def requeue(
 def count_dependents(session: Session, job_ids: Sequence[UUID]) -> int:
     """Count the cancelled dependents that a requeue of ``job_ids`` would include.
 
-    No locks.
+    This plays the requeue through in memory, parents first. It takes no locks and ignores unique
+    keys, so the real number may differ.
     """
     requested = set(job_ids)
     ids = _add_cancelled_descendants(session, job_ids)
@@ -317,6 +328,7 @@ def find_waiting_dependents(session: Session, job_ids: Sequence[UUID]) -> dict[U
     Each is listed under one of the ``job_ids`` whose success it waits for.
     """
     rows = session.executor.fetch(SELECT_WAITING_DESCENDANTS, {"jobs": list(job_ids)})
+    # Maps each job that would be cancelled to the one of ``job_ids`` that causes it.
     roots = {job_id: job_id for job_id in job_ids}
     ids = [row.id for row in rows if row.id not in roots]
     edges = read_parent_edges(session, ids) if ids else {}
@@ -437,6 +449,11 @@ def _requeue_and_audit(
     *,
     root: UUID | None = None,
 ) -> ActionAnswer:
+    """Requeue one job, and add its entry to the audit log.
+
+    For a dependent, ``root`` is the named job that brings it back. ``audit_fields`` says where a
+    named job restarts. A job that cannot start from its ``from_step`` is refused.
+    """
     target = ("job", str(job_id))
     if job_id not in requeuer.jobs:
         audit.add_entry("requeue", target, {}, {}, ActionResult.GONE)

@@ -11,7 +11,7 @@ from copy import deepcopy
 from datetime import date, datetime
 from decimal import Decimal
 from types import NoneType, UnionType
-from typing import Annotated, Any, Final, Literal, NotRequired, ReadOnly, Required
+from typing import Annotated, Any, Final, Literal, NamedTuple, NotRequired, ReadOnly, Required
 
 from backwave_django.jobs.payload.errors import ValueRefused, at_key
 from backwave_django.jobs.payload.typed.classes import COLLECTIONS, MAPPINGS
@@ -41,6 +41,13 @@ _NUMBERS: Final = frozenset({int, float, Decimal})
 _INPUT_VALIDATORS: Final = frozenset({"BeforeValidator", "PlainValidator", "WrapValidator"})
 
 
+class _Candidate(NamedTuple):
+    """A member of a union, and the value as it was fitted to that member."""
+
+    member: Any
+    value: Any
+
+
 def fits(value: Any, annotation: Any, *, pydantic_config: Any = None) -> bool:
     """Return whether an annotation allows a value as it is."""
     try:
@@ -54,7 +61,7 @@ class Fitter:
     """Fits values to annotations.
 
     ``convert`` is called for each part of a value whose type the annotation does not allow. If it
-    is ``None``, such a part is refused.
+    is ``None``, such a part is refused. ``pydantic_config`` is ``None`` if msgspec converts.
     """
 
     def __init__(self, convert: Change | None, *, pydantic_config: Any) -> None:
@@ -86,6 +93,7 @@ class Fitter:
             raise ValueRefused("it has another type")
         converted = self._convert(value, annotation)
         are_numbers = {type(value), type(converted)} <= _NUMBERS
+        # The float 0.1 differs from ``Decimal("0.1")``, but has the same digits, so it is accepted.
         if are_numbers and value != converted and Decimal(str(value)) != Decimal(str(converted)):
             raise ValueRefused(f"it would lose digits as a {describe(annotation)}")
         return converted
@@ -99,7 +107,12 @@ class Fitter:
         return fitted
 
     def _fit_union(self, value: Any, union: Any) -> Any:
-        """Return a value that a member of the union allows, converting it only if none does yet."""
+        """Return a value that a member of the union allows, converting it only if none does yet.
+
+        The library converts to a union of bare classes, such as ``int | Decimal``, in one step. A
+        member such as ``list[int]`` or ``Annotated[...]`` may contain validators, so in a union
+        with one of those, the value is fitted to each member here.
+        """
         members = split_generic(union)[1]
         if any(fits(value, member, pydantic_config=self._config) for member in members):
             return value
@@ -111,7 +124,7 @@ class Fitter:
         # ``None`` is tried last, so that the first error describes one of the other members.
         for member in sorted(members, key=lambda each: each is NoneType):
             try:
-                candidates.append((member, self.fit(deepcopy(value), member)))
+                candidates.append(_Candidate(member, self.fit(deepcopy(value), member)))
             except ValueRefused as error:
                 errors.append(error)
         if len(candidates) > 1:
@@ -119,13 +132,15 @@ class Fitter:
             # because it has been through all validators again.
             chosen = self._convert(deepcopy(value), union)
             candidates = [
-                each for each in candidates if fits(chosen, each[0], pydantic_config=self._config)
+                each
+                for each in candidates
+                if fits(chosen, each.member, pydantic_config=self._config)
             ]
             # Prefer a result that equals the library's.
-            candidates.sort(key=lambda each: each[1] != chosen)
+            candidates.sort(key=lambda each: each.value != chosen)
         if not candidates:
             raise errors[0] if errors else ValueRefused("it fits several members of its union")
-        return candidates[0][1]
+        return candidates[0].value
 
     def _fit_collection(self, value: Any, origin: Any, parameters: tuple[Any, ...]) -> Any:
         cls = self._choose_container(value, origin, COLLECTION_CLASSES[origin])
@@ -145,10 +160,11 @@ class Fitter:
         except ValueRefused:
             if self._convert is None or self._config is not None:
                 raise
-        # msgspec converts a string to a number only if it is a key.
+        # msgspec converts a string to a number only if it is a key, so try again inside a dict.
         return next(iter(self._convert({key: None}, dict[annotation, None])))
 
     def _choose_container(self, value: Any, origin: Any, replacement: Any) -> Any:
+        """Return the class of ``value`` if the annotation allows it, or else ``replacement``."""
         if isinstance(value, origin):
             return type(value)
         if self._convert is None:
@@ -193,7 +209,11 @@ def map_typed_dict(change: Change, value: dict[Any, Any], annotation: Any) -> di
 
 
 def _is_required(annotation: Any, *, by_default: bool) -> bool:
-    """Return whether a key is required. Python overlooks a qualifier inside a string."""
+    """Return whether a key of a ``TypedDict`` is required.
+
+    ``by_default`` is Python's own answer, which misses ``Required`` and ``NotRequired`` if the
+    annotation was written as a string.
+    """
     origin, parameters = split_generic(annotation)
     if origin in {Annotated, ReadOnly}:
         return _is_required(parameters[0], by_default=by_default)

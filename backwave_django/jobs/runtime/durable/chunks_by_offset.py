@@ -42,7 +42,11 @@ _ROW_KEY_HINT: Final = "pass key= to say what identifies a row"
 
 
 def sort_set_items(rows: Iterable[Any], *, lacks_saved_digest: bool) -> list[Any]:
-    """Return the items of a set sorted, so that each process gets the same order."""
+    """Return the items of a set sorted, so that each process gets the same order.
+
+    ``lacks_saved_digest`` means that the loop has a position, but no digest to show which items
+    it has finished. That raises ``UsageError``.
+    """
     if lacks_saved_digest:
         raise UsageError(
             "chunks() cannot continue a set whose order was not saved: "
@@ -115,8 +119,9 @@ def iter_chunks_by_offset(
 ) -> ChunksWithPositions:
     """Yield the rows after the first ``done``, in chunks.
 
-    Raises ``UsageError`` if the skipped rows do not match ``saved_digest``. Without ``is_checked``,
-    compound rows such as tuples are not compared.
+    Each chunk comes with the position to save after it. Raises ``UsageError`` if the skipped rows
+    do not match ``saved_digest``. Without ``is_checked``, compound rows such as tuples are not
+    compared. With ``key``, each row stands for its key, and so counts as a scalar.
     """
     iterator = iter(rows)
     row_digests = RowDigests()
@@ -132,13 +137,16 @@ def iter_chunks_by_offset(
         are_rows_scalar = are_rows_scalar and (
             isinstance(row, STABLE_SCALAR_TYPES) or bool(get_row_identity(row))
         )
+        # ``digest`` covers scalars, so fields are only digested from the first compound row on.
         row_digests.add(None if are_rows_scalar else row)
 
     saved = getattr(saved_digest, "note", {})
     finished = _take_finished_rows(iterator, done)
     if key is not None and "fields" in saved:
-        # The position was saved without a key, so the digest of the keys cannot match it.
-        finished, saved_digest = _check_added_key(finished, key, saved, length=length), None
+        # Only compound rows leave ``fields``, so the position was saved before the job had a key.
+        # The digest of the keys cannot match it, and the fields are compared instead.
+        finished = _check_added_key(finished, key, saved, length=length)
+        saved_digest = None
     for row in finished:
         add_to_digests(row)
     if saved_digest not in {None, digest}:
@@ -159,7 +167,8 @@ def iter_unpageable_chunks(
     """Yield the chunks of a queryset that cannot be read by primary key.
 
     Finished rows may have left the queryset, which shifts the offsets. So each position also
-    describes the unfinished rows, and the loop continues wherever it finds those.
+    describes the unfinished rows, and the loop continues wherever it finds those. If it does not
+    find them, it resumes at the saved offset, as for any other iterable.
     """
     rows = list(source)
     remaining = RemainingRows(
@@ -175,7 +184,8 @@ def iter_unpageable_chunks(
     if unfinished is not None:
         resumed = _resume_unless_rows_moved(chunks, unfinished=unfinished, done=done)
         if resumed is None:
-            # Any later rows may be finished ones that have moved to the end.
+            # The saved offset is outdated, so yield only the unfinished rows, and check no others.
+            # Any rows after them may be finished ones that have moved to the end.
             rows = rows[: unfinished.stop]
             remaining = remaining.only(slice(unfinished.stop))
             resumed = iter_chunks_by_offset(
@@ -239,6 +249,7 @@ def _check_added_key(
 
 
 def _has_shrunk(length: int | None, saved: Mapping[str, Any]) -> bool:
+    """Return whether the source is known to have fewer rows than when the position was saved."""
     return length is not None and length < (saved.get("length") or 0)
 
 

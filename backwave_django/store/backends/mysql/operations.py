@@ -89,8 +89,9 @@ def lock_unique_keys(executor: Executor, keys: Collection[str]) -> None:
     """Lock unique keys in sorted order until the transaction ends, waiting if necessary."""
     # The fixed rows have even IDs, so an odd ID never collides with one.
     ids = [_hash_lock_key(key) | 1 for key in sorted(keys)]
-    # A deadlock ends the caller's transaction, which the store cannot repeat. So enqueues of a
-    # single key, which most are, wait their turn.
+    # If several inserts wait for the same row, and that row is rolled back, two of them deadlock.
+    # That would end the caller's transaction, which the store cannot repeat. So enqueues of a
+    # single key, which most are, first take a named lock, and wait for the row one at a time.
     needs_named_lock = executor.is_shared_with_caller and len(ids) == 1
     for start in range(0, len(ids), ENQUEUE_CHUNK):
         chunk = ids[start : start + ENQUEUE_CHUNK]
@@ -165,12 +166,14 @@ def insert_jobs(
 ) -> dict[UUID, datetime]:
     """Insert the jobs whose unique keys are free. Return their creation times by ID.
 
-    The caller has locked the keys, or the jobs that have passed them on.
+    ``keyed`` means that some rows may have a unique key. The caller has then locked those keys, or
+    the jobs that have passed them on, so a key that is free now stays free until the insert.
     """
     if keyed and (keys := {row["unique_live"] for row in rows} - {None}):
         held = {
             key for key, *_ in session.executor.fetch(_SELECT_KEY_HOLDERS, {"keys": sorted(keys)})
         }
+        # That read may come from an old snapshot. A locking read sees the latest holders.
         held |= {
             key
             for (key,) in session.executor.fetch(
@@ -179,7 +182,7 @@ def insert_jobs(
         }
         rows = [row for row in rows if row["unique_live"] not in held]
     if rows:
-        # Jobs with keys are in a transaction already.
+        # Several rows must be inserted all or none. Jobs with keys are in a transaction already.
         with nullcontext() if keyed or len(rows) == 1 else session.executor.transaction():
             insert_rows(session.executor, rows)
     return {row["id"]: row["created_at"] for row in rows}
@@ -202,11 +205,13 @@ def save_checkpoint_row(
 ) -> UUID | None:
     """Save a checkpoint while its job is locked.
 
-    Return the job's ID, or ``None`` if refused.
+    Return the job's ID. Return ``None`` if the lease is gone, or if the checkpoint exists and has
+    not been saved exactly ``values["saves"]`` times.
     """
     executor = session.executor
     _set_session_timeouts(executor, max_wait)
     with nullcontext() if executor.in_transaction else executor.transaction():
+        # This finds one job, or none if the lease is gone.
         for job in _LOCK_JOB_OF_LEASE(executor, values):
             row = {**values, "job": job.id}
             if executor.execute(_UPDATE_CHECKPOINT, row) or executor.execute(
