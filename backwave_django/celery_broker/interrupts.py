@@ -60,7 +60,8 @@ class _TaskTerminator:
         self._job_id = job_id
         self._signals = AttemptSignals()
         self._is_on_main_thread = threading.current_thread() is threading.main_thread()
-        # The guard raises its error in the task once ``_signals`` is cancelled as by a timeout.
+        # The guard reacts only to timeouts. So it gets signals of its own, and cancelling those
+        # with ``TIMEOUT`` raises its error in the task, without timing out the attempt.
         self.guard = InterruptGuard(self._signals, Cancelled)
         self.is_over = False
 
@@ -79,7 +80,9 @@ class _TaskTerminator:
     def _forward_revoke_signals(self) -> None:
         """Poll for the signals that ``revoke`` requests, and send each to the task.
 
-        It keeps polling, because SIGKILL may follow SIGTERM.
+        It keeps polling, because SIGKILL may follow SIGTERM. The stored value is the signal's
+        number, a space and a unique ID. So each new request differs from the last one that was
+        sent, even if it repeats the signal.
         """
         name = termination_signal_key(self._job_id)
         sent = None
@@ -92,7 +95,8 @@ class _TaskTerminator:
                 requested = tables.read_stored_values([name]).get(name, requested)
             connections.close_all()
             if requested != sent and not self.is_over:
-                self._send_signal(int(requested.split()[0]))
+                signal_number = int(requested.split()[0])
+                self._send_signal(signal_number)
             sent = requested
             never_set.wait(1.0)
 
@@ -104,6 +108,7 @@ class _TaskTerminator:
         ):
             signal.pthread_kill(threading.main_thread().ident or 0, number)
             return
+        # In Celery, SIGUSR1 is the signal for a soft time limit. Windows does not have it.
         if number == getattr(signal, "SIGUSR1", None):
             self.guard.error = SoftTimeLimitExceeded
         self._signals.cancel(CancelReason.TIMEOUT)
@@ -141,6 +146,7 @@ def run_with_soft_time_limit[T](
 def _announce_and_interrupt(
     announce: Callable[[], object], interrupt: Callable[[], object]
 ) -> None:
+    """Run on a timer's thread, and close any connection that ``announce`` opens there."""
     try:
         announce()
     finally:

@@ -99,12 +99,17 @@ class CeleryTaskRunner:
 
         ``revoke`` cancels the jobs that exist, and leaves a marker for those that arrive later. So
         most jobs of a backlog need no query.
+
+        The query reads two more keys, which stop no task. ``ANY_REVOCATION_KEY`` exists if any ID
+        has been revoked lately. The *past* key says that this ID was revoked earlier, and only
+        causes a warning.
         """
         job = ctx.leased
         stamps = message.revocation_keys_for_stamps()
         is_older = self._no_revocations_at is not None and job.created_at < self._no_revocations_at
-        # This job existed before a moment without any revocations, so a later revocation of its ID
-        # would have found it. On its first run, it cannot have ended either.
+        # If the job already existed when we last saw no revocations, a later ``revoke`` of its ID
+        # has found the job itself. On its first run, it cannot have ended either. That leaves a
+        # revocation by one of Celery's *stamps*, which are labels on a message.
         if is_older and job.run == 1 and not stamps:
             return set()
         now = job.expires_at - ctx.lease_left  # by the database's clock, or a little earlier
@@ -141,11 +146,17 @@ class CeleryTaskRunner:
             request.id, request.args, request.kwargs, request.request_dict
         )
         if has_hooks or (info is not None and info.state == states.REJECTED):
-            # Celery also calls this for a failure, and then the first item is 1.
+            # Despite its name, Celery calls ``on_success`` for failures too, with 1 as the first
+            # item. Even its own ``Request`` needs the call to act on a task that raised ``Reject``.
             request.on_success((0, text, runtime) if info is None else (1, value, runtime))
         return info
 
     def _instrument_task_and_build_tracer(self) -> None:
+        """Wrap the task's current function, and build a tracer that calls it.
+
+        ``on_replace`` and a custom ``__call__`` are wrapped only the first time, because they keep
+        their wrappers when a test replaces ``run``.
+        """
         task = self._task
         with _build_lock:
             if task.run is not self._traced_function:

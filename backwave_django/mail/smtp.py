@@ -63,7 +63,8 @@ def is_permanent_refusal(error: Exception) -> bool:
 def deliver_via_smtp(backend: Any, message: EmailMessage, replies: DeliveryStatuses) -> int:
     """Send a mail to the recipients who still lack it.
 
-    Return 0 if the backend did not send it.
+    Return 0 if the backend has neither sent it nor recorded any reply. Any other number only means
+    that ``replies`` has the outcome, which may be a refusal.
 
     This calls the backend again as long as each call settles some recipients and leaves others
     untried.
@@ -133,13 +134,16 @@ class _SmtpReplyRecorder:
         remaining = [address for address in addresses if address not in self._settled]
         if not remaining:
             return {}
+        # Allow for the upload, unless the project has chosen another timeout than our default.
         if connection.sock is not None and connection.timeout == TIMEOUT_SECONDS:
             connection.sock.settimeout(TIMEOUT_SECONDS + len(msg) / _BYTES_PER_SECOND)
         self._accepted = []
+        # Each reply replaces this status, so it stays only if the sending breaks off.
         self.replies |= dict.fromkeys(remaining, _NO_RESPONSE_REPLY)
         try:
             refused = call(from_addr, remaining, msg, *args, **options)
         except (SMTPDataError, SMTPSenderRefused) as error:
+            # A refused sender affects everyone. Refused data affects those who had been accepted.
             affected = self._accepted if isinstance(error, SMTPDataError) else remaining
             self.replies |= dict.fromkeys(
                 affected, _classify_smtp_reply(error.smtp_code, error.smtp_error)
@@ -175,6 +179,11 @@ def _wrap_method(owner: object, name: str, wrapper: Callable[..., object]) -> No
 def _classify_smtp_reply(
     code: int, text: bytes | str, *, temporary: Collection[int] = ()
 ) -> RecipientStatus:
+    """Return the status of a recipient after an error reply.
+
+    A 5xx code is final, so the recipient is "refused", unless it asks for a login or is among the
+    ``temporary`` codes. With any other code, the recipient is "waiting" for a retry.
+    """
     is_final = code in _PERMANENT_FAILURE_CODES and code not in {_AUTH_REQUIRED_CODE, *temporary}
     decoded = text.decode(errors="replace") if isinstance(text, bytes) else text
     return RecipientStatus("refused" if is_final else "waiting", code, decoded.replace("\0", " "))

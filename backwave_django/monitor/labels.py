@@ -84,6 +84,8 @@ def outcome_label(outcome: Outcome) -> str:
     An example is "failed → scheduled".
     """
     kind = outcome_kind_label(outcome.kind)
+    # When a batch call fails, its jobs are released to run again in smaller calls. Their outcomes
+    # have the call's error, and the ID of its ``leader``.
     if outcome.kind == OutcomeKind.RELEASED and outcome.error_class and outcome.leader:
         kind = _("shared call failed")
     state = state_label(outcome.state)
@@ -165,6 +167,7 @@ def describe_how_job_ended(job: Job, last_outcome: Outcome | None) -> str:
     else:
         text = _("The job is %(state)s: %(cause)s.")
     sentence = text % params
+    # A crash raises nothing. Its stored error class is only a placeholder.
     if params["error"] and cause != Cause.CRASHED:
         sentence = f"{sentence} {describe_last_error(str(params['error']))}"
     return sentence
@@ -193,7 +196,8 @@ def _has_run_out_of_time(job: Job) -> bool:
     """Return whether the job's ``max_age`` ended its retries while it had attempts left."""
     if job.retry_until is None or job.terminal_at is None or job.spent >= (job.max_attempts or 0):
         return False
-    # A timeout is also final if the job type does not retry timeouts.
+    # With attempts left, only ``max_age`` makes a failure final. A timeout is also final if the job
+    # type does not retry timeouts, so then the time must really be up.
     return _normalize_stored_cause(job.cause) == Cause.FAILED or job.terminal_at >= job.retry_until
 
 

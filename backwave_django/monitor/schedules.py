@@ -214,8 +214,9 @@ STATUS_LABELS: Final = {
 class ScheduleView(NamedTuple):
     """One schedule with its status. ``problem`` and ``drift`` are empty if nothing is wrong.
 
-    ``runs`` are its last scheduled runs, newest first. ``drift`` names the options in which the
-    stored schedule differs from the code of this process. A schedule is also paused, without being
+    ``rule`` says in words when it runs, and ``raw`` is its cron expression or interval. ``runs``
+    are its last scheduled runs, newest first. ``drift`` names the options in which the stored
+    schedule differs from the code of this process. A schedule is also paused, without being
     disabled itself, while ``backwave_pause --all`` lasts.
     """
 
@@ -283,7 +284,8 @@ def read_schedule_views(
     # If any schedules were left out, add those that need attention or are due next.
     if len(rows) < len(first_rows) or len(first_rows) == MAX_SCHEDULES:
         active = _schedule_queryset().filter(IS_ACTIVE_SCHEDULE)
-        # A schedule with an error has no next time, or one that is overdue.
+        # A schedule with an error has no next time, or one that is overdue, so the next two queries
+        # find it. One that has simply reached its end has no next time either, and is left out.
         not_ended = active.exclude(end_at__isnull=False, problem="")
         rows += not_ended.filter(next_at=None)[:MAX_EXTRA_SCHEDULES]
         rows += active.filter(next_at__isnull=False).order_by("next_at")[:MAX_EXTRA_SCHEDULES]
@@ -296,6 +298,7 @@ def read_schedule_views(
 
 
 def _rank_in_list(view: ScheduleView) -> int:
+    """Return -1 for a problem, 1 or 2 for an ended or retired schedule, and otherwise 0."""
     if view.status in _STATUS_SORT_ORDER:
         return _STATUS_SORT_ORDER[view.status]
     return -1 if view.missed_at else 0  # A missed run ranks with the other problems.
@@ -495,10 +498,14 @@ def _find_differences_from_code(
 
 
 def schedule_backlog_warnings(wire_name: str) -> Iterator[str]:
-    """Yield a warning if a schedule would keep enqueueing jobs of a type during its pause."""
+    """Yield a warning if a schedule would keep enqueueing jobs of a type during its pause.
+
+    A schedule with ``no_overlap`` builds no backlog, because it skips its runs while one job waits.
+    Saved schedules may be many, so only one of each shape is checked.
+    """
     using = get_config().database
     unsaved = Schedule.objects.using(using).filter(shape="", wire_name=wire_name)
-    unsaved = unsaved.exclude(end_at__isnull=False, next_at=None)
+    unsaved = unsaved.exclude(end_at__isnull=False, next_at=None)  # These have reached their end.
     for row in (*unsaved, *iter_one_schedule_per_call_kind(using=using)):
         is_active = row.enabled and row.retired_at is None
         if row.wire_name == wire_name and is_active and not row.no_overlap:

@@ -41,12 +41,16 @@ def count_waiting_dependents(job_ids: Iterable[UUID]) -> int:
 
 @releases_pooled_connection
 def count_affected_dependents(job_ids: Iterable[UUID]) -> tuple[int, int]:
-    """Return ``count_waiting_dependents``, and how many ``on_any`` dependents may then start."""
+    """Return how many other jobs cancelling ``job_ids`` would cancel, and how many may start.
+
+    A dependent may start if it waits with ``after_mode="on_any"`` for one of the cancelled jobs.
+    """
     selected = filter_current_tenant_jobs(job_ids)
     cancelled = _find_waiting_dependents(selected)
     ending = cancelled.union(selected)
     edges = Dependency.objects.using(get_config().database).filter(mode=EdgeMode.ON_ANY.value)
-    # The conditions are tested here, so that no planner reads the index of all open edges.
+    # The other conditions are tested in Python, so that no planner reads the index of all open
+    # edges. Only edges from ``after=`` count, and not those that lines and gathers add.
     columns = edges.values_list("child_id", "settled", "kind", "child__state")
     released = {
         child
@@ -93,7 +97,11 @@ def cancel_and_report_dependents(
 
 
 def _add_dependents(answer: ActionAnswer, job_ids: Iterable[UUID]) -> ActionAnswer:
-    """Add a job's dependents to its result. Those of a running job wait until it has stopped."""
+    """Add a job's dependents to its result.
+
+    They are cancelled at once with a waiting job. A running job is only asked to stop, so its
+    dependents stay ``AWAITING`` until it has.
+    """
     if not answer.result.changed:
         return answer
     state = JobState.CANCELLED if answer.result is ActionResult.DONE else JobState.AWAITING
@@ -106,13 +114,16 @@ def cancel_and_log_skipped_steps(
 ) -> tuple[ActionAnswer, ...]:
     """Cancel a batch of jobs, and log the steps that waiting jobs will skip.
 
-    For running jobs, the pumps log this.
+    When a job begins a wait, it saves the names of the remembered calls that the wait has kept from
+    running, as in a ``finally`` block. If it is cancelled during the wait, they never run. For
+    running jobs, the pumps log this.
     """
     answers = apply_action(batch, **options)
     cancelled_ids = [answer.job_id for answer in answers if answer.result is ActionResult.DONE]
     rows = Checkpoint.objects.using(get_config().database).filter(
         job_id__in=cancelled_ids, name=SKIPPED_STEPS_CHECKPOINT
     )
+    # A list that an earlier run has saved is out of date.
     for job_id, value in rows.filter(run=F("job__run")).values_list("job_id", "value"):
         step_names = json.loads(value)
         message = "job %s was cancelled, so step %s will not run: %s"

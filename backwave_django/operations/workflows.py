@@ -63,7 +63,7 @@ def cancel_workflow(
     now = to_time(now)
     store = default_store()
     member_ids = monitor.read_workflow_job_ids(workflow_id)
-    dependents = count_waiting_dependents(member_ids)
+    dependents = count_waiting_dependents(member_ids)  # Afterwards, they no longer wait.
     answer = _apply_to_current_tenant_workflow(
         store.cancel_workflow, workflow_id, actor=actor, now=now
     )
@@ -74,10 +74,10 @@ def cancel_workflow(
         answer = replace(answer, detail=detail)
     if with_parts or answer.result.changed:
         # A part that keeps running may fail later, and no requeue must then run it again.
-        parts = store.find_parts(member_ids)
-        unsuccessful = [part for part in parts if part.state is not JobState.SUCCEEDED]
+        all_parts = store.find_parts(member_ids)
+        unsuccessful = [part for part in all_parts if part.state is not JobState.SUCCEEDED]
         store.mark_workflows_of_parts(unsuccessful, now=now)
-    part_ids = find_parts(member_ids)
+    part_ids = find_parts(member_ids)  # This has only the parts that can still be cancelled.
     return _add_parts(answer, "cancel", part_ids, with_parts=with_parts, actor=actor, now=now)
 
 
@@ -203,7 +203,7 @@ def find_refusal_to_start(action: str, workflow_id: UUID) -> str:
 
 
 def _warn_of_second_starts(answer: WorkflowAnswer, count: int, *, actor: Actor) -> WorkflowAnswer:
-    """Add a warning about ``count`` jobs with ``at_most_once``, and log it if code has asked."""
+    """Warn that ``count`` jobs with ``at_most_once`` start again. For code, log that too."""
     if not (count and answer.jobs):
         return answer
     warning = f"jobs with at_most_once whose work may already be done: {count:,}"
@@ -215,6 +215,7 @@ def _warn_of_second_starts(answer: WorkflowAnswer, count: int, *, actor: Actor) 
 def _apply_to_current_tenant_workflow(
     apply_action: Callable[..., WorkflowAnswer], workflow_id: UUID, **options: Any
 ) -> WorkflowAnswer:
+    """Apply an action, unless the workflow is another tenant's. Then report it as gone."""
     if not default_store().other_tenants_job_ids(workflow=workflow_id):
         return apply_action(workflow_id, **options)
     logger.warning(OTHER_TENANT_WARNING, "workflow", workflow_id)

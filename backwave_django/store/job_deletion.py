@@ -114,6 +114,7 @@ def _delete_rows_of_jobs(table: str, column: str, *, index: str, also: str = "")
 _DELETE_CHILD_EDGES: Final = _delete_rows_of_jobs(
     "dependency", "parent_id", index="backwave_dependency_edge"
 )
+# An edge that does not need a success is *met* by any end of the parent.
 _DELETE_MET_CHILD_EDGES: Final = _delete_rows_of_jobs(
     "dependency", "parent_id", index="backwave_dependency_edge", also=" AND mode <> 'on_success'"
 )
@@ -141,7 +142,10 @@ _DELETE_EMPTY_WORKFLOWS: Final = delete_where(
 
 
 def find_deletable_jobs(session: Session, job_ids: Sequence[UUID]) -> list[EndedJob]:
-    """Return those of these locked jobs that have ended, with their dependents and workflows."""
+    """Return those of these locked jobs that may be deleted.
+
+    Such a job has ended, and so have all its dependents and all jobs of its workflow.
+    """
     if not job_ids:
         return []
     ended = session.executor.fetch(_SELECT_DELETABLE_JOBS, {"jobs": list(job_ids)})
@@ -164,7 +168,8 @@ def find_unfinished_workflows(session: Session, workflows: Iterable[UUID | None]
 def delete_jobs(session: Session, jobs: Sequence[EndedJob], *, may_wait: bool = True) -> int:
     """Delete jobs with their related rows and their empty workflows. Return how many jobs.
 
-    Without ``may_wait``, a job stays if another transaction has locked a job with the same key.
+    An operator's deletion ``may_wait`` for locks, but a purge or an erasure may not. A success then
+    stays if another transaction has locked a failed job with its key, which must be marked first.
     """
     staying = _mark_succeeded_keys(session, [job.id for job in jobs], may_wait=may_wait)
     jobs = [job for job in jobs if job.id not in staying]
@@ -198,8 +203,9 @@ def _delete_child_edges(session: Session, ids: list[UUID], *, unsuccessful: set[
 def _mark_succeeded_keys(session: Session, ids: list[UUID], *, may_wait: bool) -> set[UUID]:
     """Mark the failed jobs that would repeat the work of a success among ``ids``.
 
-    Keeping the success for them instead would keep its key from being used again. Return the
-    ``ids`` that must stay for now, because a job with their key is locked and could not be marked.
+    Without the mark, the success would have to stay as long as those jobs do, and its key could not
+    be used again. Return the ``ids`` that must stay for now, because a job with their key is locked
+    and could not be marked.
     """
     fetch = session.executor.fetch
     unmarked = fetch(_SELECT_JOBS_SHARING_SUCCEEDED_KEYS, {"jobs": ids})

@@ -74,6 +74,7 @@ def trace_id(job: LeasedJob) -> str | None:
 
 def suppress_tracing() -> AbstractContextManager[None]:
     """Return a context manager that keeps a pump's own queries out of Sentry's traces."""
+    # ``reports_to_sentry`` reads the settings, and would raise if they are invalid.
     if not has_sentry() or get_setting_problems() or not reports_to_sentry():
         return nullcontext()
     return sentry.suppress_tracing()

@@ -67,7 +67,8 @@ def _read_token(request: HttpRequest) -> UUID | None:
 def newest_audit_id_of_form(request: HttpRequest) -> int:
     """Return the audit log's newest ID as of this form's last action, or 0 if it has not acted.
 
-    One form can act several times, if the user goes back and sends it with other values.
+    One form can act several times, if the user goes back and sends it with other values. The check
+    for conflicting changes starts after this ID, so that the form does not conflict with itself.
     """
     if (token := _read_token(request)) is None:
         return 0
@@ -107,10 +108,15 @@ def _hash_request(request: HttpRequest) -> str:
 
 
 def _try_insert(key: str, token: UUID) -> bool:
+    """Store a submission, and return false if a concurrent request has stored it first.
+
+    This also deletes the submissions that are too old to be repeated.
+    """
     now = monitor.database_clock()
     _query_submissions().filter(created_at__lt=now - _KEPT_FOR).delete()
     defaults = {"token": token, "created_at": now}
-    return _query_submissions().get_or_create(pk=key, defaults=defaults)[1]
+    _submission, is_new = _query_submissions().get_or_create(pk=key, defaults=defaults)
+    return is_new
 
 
 def _respond_and_keep_result(

@@ -63,9 +63,10 @@ _OPERATION_FIELDS: Final = frozenset(
 def _build_skip_condition(
     name: str, target: JobSelection, options: Mapping[str, Any], now: datetime
 ) -> Q:
-    """Match the selected jobs that an action would not change."""
+    """Match the selected jobs that an action would not change, or return an empty ``Q``."""
     if name == "move":
         condition = move_skips(queue=options["queue"], priority=options["priority"])
+    # A selection by conditions has already left out the jobs that "run now" would skip.
     elif name == "run_now" and target.selection is None:
         condition = Q(state=JobState.SCHEDULED.value) & run_now_skips(now=now)
     else:
@@ -77,7 +78,10 @@ def _build_skip_condition(
 
 
 def _count_applicable(name: str, target: JobSelection) -> int:
-    """Return how many of the selected jobs an action applies to."""
+    """Return how many of the selected jobs an action applies to.
+
+    A job must be in a state that the action takes. To start, it must not have a closed owner.
+    """
     count = target.count_in_states(operations.STATES[name])
     if name not in STARTING_ACTIONS or not count:
         return count
@@ -86,8 +90,8 @@ def _count_applicable(name: str, target: JobSelection) -> int:
         return count - len(closed | target.stopped_steps.keys())
     if name == "rerun" or target.selection is not None:
         return count - len(closed)
-    # What remains is "run now" on jobs that were picked one by one. It applies to those that are
-    # not yet due and not in a wait. They are loaded, so this needs no ``run_now_skips``.
+    # What remains is "run now" on jobs that were picked one by one. These are already loaded, so
+    # the rule of ``run_now_skips`` is applied here: count those neither due nor in a wait.
     now = monitor.database_clock()
     later = [job for job in target.jobs if job.state == JobState.SCHEDULED and job.due_at > now]
     monitor.prefetch_open_waits(later)
@@ -114,6 +118,7 @@ def _equivalent_management_command(name: str, target: JobSelection, *extra_args:
 
 
 def _build_form(action: str, *args: Any, **kwargs: Any) -> ActionForm:
+    """Create an action's form. Only this call imports the forms, which keeps startup fast."""
     return FORM_BY_ACTION[action](*args, **kwargs)
 
 
@@ -138,7 +143,7 @@ def _make_job_action(
         skips = _build_skip_condition(name, target, options, actor_and_now["now"])
         ids = target.ids_to_change(without=skips)
         job_ids = BoundedJobIds(put_lines_in_order(ids) if name == "requeue" else ids)
-        waiting = 0
+        waiting = 0  # How many jobs follow later, if the first few of a trial requeue succeed.
         is_trial_requeue = name == "requeue" and values.get("number")
         if is_trial_requeue:
             results, waiting = trial_requeues.start_trial_requeue(
@@ -152,6 +157,7 @@ def _make_job_action(
                 )
             )
         has_more = target.has_more or job_ids.has_more
+        # If jobs are left to move, the next confirmation page leaves out those moved so far.
         if target.move_progress:
             target.move_progress.record(
                 queue=options["queue"], priority=options["priority"], has_more=has_more

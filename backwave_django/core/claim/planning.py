@@ -59,7 +59,8 @@ def plan_starts(
 ) -> Iterator[PlannedStart]:
     """Yield, in order, the starts that ``heads`` can make from their known ``jobs``.
 
-    This plays the turns through on copies, so the backlog does not change.
+    This plays the turns through on copies, so the backlog does not change. A subqueue drops out
+    once one of its keys is full, or all its known jobs are planned.
     """
     order = _build_merged_turn_order(backlog, list(heads), ledger)
     budget = CapacityBudget(ledger)
@@ -82,7 +83,12 @@ def plan_starts(
 def _build_merged_turn_order(
     backlog: LevelBacklog, heads: list[SubqueueHead], ledger: CapacityLedger
 ) -> TurnOrder:
-    """Put copies of ready and blocked subqueues into one order."""
+    """Put copies of ready and blocked subqueues into one order.
+
+    The turn numbers of a backlog's orders say when each share, key and subqueue last started a job.
+    Adding the copies in that sequence puts whoever has waited longest first. Each share then gets
+    the turns that it owes in the backlog.
+    """
     # A share or a key can be in several of the backlog's orders. Its latest turn in any counts.
     share_turns: Counter[str] = Counter()
     key_turns: Counter[tuple[str, str | None]] = Counter()
@@ -105,13 +111,16 @@ def _build_merged_turn_order(
             # The earliest possible position makes this copy the oldest in its share.
             order.add(SubqueueHead(head.subqueue, head.keys, FIRST_POSITION, head.turn))
         else:
-            # A start also owes a turn if other subqueues have the same first key, but the plan may
-            # lack those. So ask the backlog, and store its answer as the copy's ``has_more``.
+            # A start owes a turn if its subqueue has more jobs, or if other subqueues have the same
+            # first key. Those others may be missing from ``heads``, so ask the backlog. Its answer
+            # becomes the copy's ``has_more``, from which the new order then derives the same debt.
             owes_turn_after_start = shares[head].owes_turn_after_start(head)
             order.add(
                 SubqueueHead(head.subqueue, head.keys, head.first, head.turn, owes_turn_after_start)
             )
     for share_name, share in order.shares.items():
+        # A short-lived pump begins as if some turns were already owed: ``owed_at_first``. That
+        # applies only to a share whose oldest subqueue can owe a turn, as noted above.
         default = backlog.owed_at_first if share.by_age[0].has_more else NO_OWED_TURNS
         share.owed = backlog.owed_turns.get(share_name, default)
     return order

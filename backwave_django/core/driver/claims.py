@@ -136,11 +136,20 @@ class ClaimBuilder:
             self._hinted[(hint.queue, hint.priority)] = None
 
     def announce(self, queue: str, priority: int) -> None:
-        """Have the next claim look at a queue and priority for a new job. This starts no poll."""
+        """Have the next claim look at a queue and priority for a new job. This starts no poll.
+
+        The driver announces every hint for its queues. It calls ``record_hints`` as well, unless it
+        leaves the new jobs to other pumps.
+        """
         self._announced[queue, priority] = None
 
     def reconfigure_after_release(self, config: DriverConfig) -> None:
-        """Switch to ``config``, and stop counting one job that was released before it started."""
+        """Switch to ``config``, and stop counting one job that was released before it started.
+
+        A worker that has only just imported a job's type releases the job, because it was claimed
+        without that type's options. The job must not use up ``once`` or ``max_jobs``, so a pump
+        that has stopped claiming for either reason claims again.
+        """
         self._config = config
         self._jobs_claimed -= 1
         self.open = not self._is_finished
@@ -190,11 +199,13 @@ class ClaimBuilder:
         # Otherwise each such pump could pass over the same jobs, and end without them.
         in_order = self._max_jobs is not None and 2 * (self._jobs_claimed + size) > self._max_jobs
         housekeeping = self._housekeeping.allowance(now=now)
+        # After a rest, a new batch of housekeeping begins, which may rekey the skipped jobs.
         if housekeeping is not Housekeeping.NONE:
             self._housekeeping_took = timedelta(0)
             self._awaiting_rekeying = frozenset()
         batch_sizes = self._config.batch_sizes
         allowance = self.follower_budget.allow(size, held=followers, sizes=batch_sizes)
+        # Before a pump stops as idle, it runs the jobs that are waiting for their batch to fill.
         ends_batch_waits = self._stops_when_idle or self._config.ends_batch_waits
         return tuple(
             Claim(
@@ -213,6 +224,7 @@ class ClaimBuilder:
                     may_overlook_for=overlook_for,
                     announced=announced,
                     batch_sizes=batch_sizes,
+                    # The claims divide the followers in proportion to their slots.
                     max_followers=allowance.followers * quota.limit // allowance.jobs,
                     passed_over=allowance.passed_over,
                     ends_batch_waits=ends_batch_waits and bool(batch_sizes),
@@ -222,12 +234,20 @@ class ClaimBuilder:
         )
 
     def record_rekeying(self, job: LeasedJob, took: timedelta, *, now: datetime) -> None:
-        """Charge a batch of rekeying. Claims skip the jobs behind ``job`` until the next batch."""
+        """Charge the time of a batch of rekeying to the housekeeping budget.
+
+        The jobs that share the queue, priority and old limit key of ``job`` still lack their new
+        key. Claims skip them until the budget allows the next batch.
+        """
         self._housekeeping.record_work(took, now=now)
         self._awaiting_rekeying |= {(job.queue, job.priority, job.limit_key)}
 
     def record_housekeeping(self, answer: ClaimResult, *, now: datetime) -> datetime | None:
-        """Charge a claim's housekeeping. Return when to claim again for its sake, if at all."""
+        """Charge the time of a claim's housekeeping to the budget, which then imposes a *rest*.
+
+        If housekeeping is left to do, return when the pump should claim again to continue it.
+        Otherwise return ``None``.
+        """
         budget = self._housekeeping
         if answer.jobs and self._config.runs_in_real_time and not self._config.stop.once:
             # Housekeeping would delay these jobs, so it slows down while the pump is busy.

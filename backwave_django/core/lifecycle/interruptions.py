@@ -91,8 +91,10 @@ def decide_after_interruption(
 
     The first few times, the job keeps its position in the queue, and does not count as failing.
     """
-    # In a row that an earlier release has written, only the count of all may have been reset.
+    # An earlier release may have reset the job's count of all interruptions, but not that of the
+    # blamed ones. The blamed ones are among all, so cap their count.
     blamed = min(interruption.earlier_blamed, interruption.earlier)
+    # Blamed and blameless interruptions each have their own count and limit.
     count = blamed + 1
     limit = MAX_INTERRUPTIONS
     if interruption.is_blameless:
@@ -119,7 +121,12 @@ def describe_shutdown(*, was_killed: bool, at_most_once: bool) -> Failure:
 
 
 def _choose_backoff(interruption: Interruption, count: int, *, now: datetime) -> timedelta:
-    # Past the usual limit, the waits add up to almost three days.
+    """Return how long a job waits after the ``count``-th blamed or blameless interruption.
+
+    After a blamed one, the job waits as its retry policy says, where the interruptions that had no
+    backoff do not count as attempts. After a blameless one, it waits a second up to the tenth time,
+    and then 4, 9, 16 seconds and so on. Those waits add up to almost three days.
+    """
     delay = MIN_INTERRUPTION_BACKOFF * max(1, count - MAX_INTERRUPTIONS + 1) ** 2
     if not interruption.is_blameless:
         attempt = max(1, count - MAX_INTERRUPTIONS_WITHOUT_BACKOFF)
@@ -135,11 +142,13 @@ def was_interrupted_too_often(
 ) -> bool:
     """Return whether a job with these columns has ended at a limit on interruptions.
 
-    Any other job with ``Cause.INTERRUPTED`` has ended because it must not start twice.
+    Any other job with ``Cause.INTERRUPTED`` has ended because it must not start twice. Both get the
+    same cause, so only the counters tell them apart.
     """
     if cause != Cause.INTERRUPTED:
         return False
-    if at_most_once:  # It reaches a limit only if its function never begins.
+    # An ``at_most_once`` job reaches a limit only if its function never begins, which is blameless.
+    if at_most_once:
         return (interrupted or 0) - (blamed or 0) >= MAX_BLAMELESS_INTERRUPTIONS
     # A job that has reached either limit has had at least this many interruptions in all.
     return (interrupted or 0) >= MAX_INTERRUPTIONS

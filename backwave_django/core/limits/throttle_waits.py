@@ -81,12 +81,24 @@ class ThrottleWait(ABC):
         self._is_recheck_due = False
 
     def next_step(self, *, now: datetime) -> RateRequest | timedelta | None:
-        """Return a request to send, a time to sleep, or ``None`` if the job may go on at once."""
+        """Return a request to send, a time to sleep, or ``None`` if the job may go on at once.
+
+        ==========================================  ====================================
+        The last answer                             The job
+        ==========================================  ====================================
+        is missing, or needs a recheck              asks
+        is not ready yet                            sleeps, and rechecks if that is long
+        has not counted the call or its tokens      asks again
+        has a permit that the job has missed        asks again
+        is ready, and has counted them              goes on
+        ==========================================  ====================================
+        """
         clearance = self._clearance
         if clearance is None or self._is_recheck_due:
             return self._build_request(now)
         if now < clearance.ready_at:
             remaining = clearance.ready_at - now
+            # A job with a permit rechecks only if its sleep ends before the permit is valid.
             longest = _MAX_SLEEP_WITHOUT_RECHECK if clearance.permit is None else RECHECK_EVERY
             self._is_recheck_due = remaining > longest
             return min(remaining, RECHECK_EVERY)
@@ -115,6 +127,7 @@ class TokenWait(ThrottleWait):
         clearance = self._clearance
         if clearance is None or not clearance.is_counted:
             return self._request
+        # This is a recheck. The request says that the tokens have already been counted.
         return replace(self._request, counted=clearance)
 
 
@@ -156,13 +169,19 @@ class CallWait(ThrottleWait):
         self._delivery.record(now - clearance.clock)
 
     def _build_request(self, now: datetime) -> RateRequest:
+        """Ask for a permit, and give back the one that the job has not used, if any.
+
+        That is the permit of the last answer, or else that of the job's start. A job that has
+        missed a permit asks for more time in which to use the next.
+        """
         unused = self._clearance and self._clearance.permit
         extra_time = self._request.extra_time
         if unused:
             extra_time = lengthen_extra_time(extra_time, unused, now=now)
         elif self._start is not None:
-            # Give the start's permit back. It was counted a little after ``valid_from``, so at
-            # worst an earlier call is taken off the count instead, which would have expired sooner.
+            # We don't know exactly when the start was counted, only that it was a little after
+            # ``valid_from``. With that time, the store may take an earlier call off the count
+            # instead. That is safe, because the call that stays is counted for longer.
             began_at = self._start.valid_from
             unused = Permit(self._start, counted_at=began_at, admitted_at=began_at)
             self._start = None

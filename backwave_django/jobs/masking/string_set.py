@@ -61,7 +61,8 @@ class StringSet:
         """Return the index from which the end of ``text`` is the start of a longer string.
 
         For the string ``"secret"`` and the text ``"my sec"``, that is 3. If ``text`` does not break
-        off inside a string, the result is its length.
+        off inside a string, the result is its length. This finds a secret whose rest is yet to
+        come.
         """
         if not self._lengths:
             return len(text)
@@ -72,6 +73,7 @@ class StringSet:
         for start in range(max(len(text) - self.longest, 0), len(text)):
             if candidates := self._by_initial.get(text[start]):
                 beginning = text[start:]
+                # In sorted order, any longer strings with this beginning come right after it.
                 index = bisect_right(candidates, beginning)
                 if index < len(candidates) and candidates[index].startswith(beginning):
                     return start
@@ -86,10 +88,11 @@ class StringSet:
                 yield start, end
 
     def _find_by_prefix(self, text: str) -> Iterator[tuple[int, int]]:
+        """Look up a short slice at each position, and try all lengths only where that matches."""
         shortest = self.shortest
         width = self._prefix_chars
         prefixes = self._prefixes
-        if not prefixes:
+        if not prefixes:  # All strings have the same length, so each serves as its own prefix.
             width = shortest
             prefixes = self._strings
         for start in range(len(text) - shortest + 1):

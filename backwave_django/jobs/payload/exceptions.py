@@ -41,6 +41,8 @@ lazy from backwave_django.jobs.payload.typed.dump import dump
 #: The limit for each argument and attribute, and how many of them are kept.
 _MAX_VALUE_BYTES: Final = 16 * 1024
 _MAX_TOP_LEVEL_VALUES: Final = 30
+#: The limit for the content of one packed value, which may be a whole nested exception.
+_MAX_PACKED_BYTES: Final = 16 * _MAX_VALUE_BYTES
 #: How many values inside the arguments and attributes are kept, and how deep they may be.
 _MAX_NESTED_VALUES: Final = 2_000
 _MAX_NESTING_DEPTH: Final = 12
@@ -62,7 +64,9 @@ def encode_exception(error: Exception, *, mask_secrets: Callable[[str], str] = s
     serialized = _serialize_exception(error, iter(range(_MAX_NESTED_VALUES)))
     try:
         text = encode(serialized, where="exception")
-    except PayloadTooLarge, UnserializableValue:  # a large group
+    except PayloadTooLarge, UnserializableValue:
+        # The whole is too much, as for a large group. Keep only the plain values, and list the
+        # rest as lost. ``exceptions`` is the attribute that has a group's members.
         lost = [
             *serialized["lost"],
             *(str(index_or_name) for index_or_name, _ in serialized["packed"]),
@@ -154,13 +158,15 @@ def _serialize_exception(
         *enumerate(error.args[: 1 if members else _MAX_TOP_LEVEL_VALUES]),
         *attributes.items(),
     ]
-    # A slot may be read-only, so the format has slots under ``packed``, not among the attributes.
+    # The attributes that are not in ``vars()`` are slots, which may be read-only. The format has
+    # them under ``packed``. Only ``filename``, which is writable, stays among the attributes.
     slots = attributes.keys() - vars(error).keys() - {"filename"}
     attributes = {name: value for name, value in attributes.items() if name not in slots}
     packed = []
     lost = [name for name, _ in all_attributes[_MAX_TOP_LEVEL_VALUES:]]
     for index_or_name, value in (*values, ("__cause__", error.__cause__)):
         try:
+            # As a plain value, a ``SafeString`` would come back as an ordinary string.
             if index_or_name in slots or isinstance(value, SafeString) or not _can_encode(value):
                 packed.append([index_or_name, _serialize_nested_value(value, error, budget, depth)])
         except ValueError:
@@ -168,15 +174,7 @@ def _serialize_exception(
                 index_or_name if isinstance(index_or_name, str) else f"args[{index_or_name}]"
             )
     if isinstance(error, ValidationError) and getattr(error, "params", None):
-        # Django fills the message in later. Params may hold a model, or choose a lazy plural.
-        with suppress(KeyError, TypeError, ValueError):  # They do not fit the message.
-            message = error.messages[0]
-            # Store the finished message if the params are lost, or if the template is empty without
-            # them. In the second case, Django formats it again, so percent signs are doubled.
-            if "params" in lost:
-                packed += [["message", ["plain", message]], ["params", ["plain", None]]]
-            elif not str(error.message):
-                packed.append(["message", ["plain", message.replace("%", "%%")]])
+        packed += _pack_validation_message(error, are_params_lost="params" in lost)
     return {
         "module": type(error).__module__,
         "class": type(error).__qualname__,
@@ -202,12 +200,30 @@ def _serialize_exception(
     }
 
 
+def _pack_validation_message(error: ValidationError, *, are_params_lost: bool) -> list[list[Any]]:
+    """Return the entries for ``packed`` that keep the message of an error with ``params``.
+
+    Django stores a template, and fills it in from ``params`` only when the message is read. That
+    needs no entries, unless the params or the template cannot be stored.
+    """
+    with suppress(KeyError, TypeError, ValueError):  # The params do not fit the template.
+        message = error.messages[0]
+        if are_params_lost:  # They hold a model, for example. Store the finished message.
+            return [["message", ["plain", message]], ["params", ["plain", None]]]
+        # A lazy plural is empty until the params choose its form. The finished message becomes the
+        # template, which Django fills in again, so its percent signs are doubled.
+        if not str(error.message):
+            return [["message", ["plain", message.replace("%", "%%")]]]
+    return []
+
+
 def _serialize_nested_value(
     value: Any, owner: BaseException, budget: Iterator[int], depth: int
 ) -> list[Any]:
     """Serialize an exception's argument or attribute as ``[kind, content]``.
 
-    Raises ``ValueError`` if the value cannot be stored.
+    ``owner`` is that exception, to which the value may refer back. Raises ``ValueError`` if the
+    value cannot be stored.
     """
     if depth > _MAX_NESTING_DEPTH or next(budget, None) is None:
         raise ValueError
@@ -227,17 +243,20 @@ def _serialize_nested_value(
         items = value.items() if kind in {"dict", "headers"} else value
         return [kind, [_serialize_nested_value(item, owner, budget, depth + 1) for item in items]]
     elif isinstance(value, Promise | SafeString):
+        # A lazy translation becomes its text. ``str.__str__`` copies a ``SafeString`` to a plain
+        # ``str``, which ``str()`` would not do.
         kind = "safe" if isinstance(value, SafeString) else "plain"
         content = _to_storable_string(value)
         content = str.__str__(value) if kind == "safe" else content
     else:
         kind, content = _serialize_object(value)
-    if not _can_encode(content, limit=_MAX_VALUE_BYTES * 16):
+    if not _can_encode(content, limit=_MAX_PACKED_BYTES):
         raise ValueError
     return [kind, content]
 
 
 def _serialize_object(value: object) -> tuple[str, object]:
+    """Return the kind and content of any other value. The caller checks that it can be stored."""
     if isinstance(value, Path):
         return "path", str(value)
     if message := library_errors.dump_http_message(value):
@@ -308,6 +327,11 @@ class _EmptyHttpErrorBody(BytesIO):
 
 
 def _rebuild_exception(serialized: Any, lost: list[str]) -> Exception:
+    """Create the exception that ``_serialize_exception`` has described, and add to ``lost``.
+
+    Enum members and the exceptions of a group are restored first, because the constructor gets
+    them. Packed values come last, because they may refer to the exception itself.
+    """
     error_class = _find_subclass_by_name(Exception, serialized["module"], serialized["class"])
     args = serialized["args"]
     for index_or_name, module, name, value in serialized.get("enums", ()):

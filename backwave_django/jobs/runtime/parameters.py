@@ -54,6 +54,7 @@ def _find_parameters_and_wrappers(
     """Return a function's parameters, and the decorators' wrappers that may change its calls.
 
     A wrapper with ``*args`` or ``**kwargs`` probably passes them on, but it may add or keep some.
+    A wrapper without either defines what callers pass, so its own parameters are returned.
     """
     wrappers: list[Any] = []
     while hasattr(function, "__wrapped__") and not hasattr(function, "__signature__"):
@@ -92,7 +93,7 @@ class JobParameters:
         )
         #: The names that the outermost wrapper gives to the first arguments.
         self._wrapper_positional_names = positional_names[1:] if bound else positional_names
-        #: The keyword-only parameters of the wrappers, with their defaults.
+        #: The keyword-only parameters of the wrappers, with their defaults. The outermost wins.
         self.wrapper_keyword_defaults: Final = {
             p.name: p.default
             for wrapper_parameters in parameters_by_wrapper[::-1]
@@ -105,6 +106,7 @@ class JobParameters:
         self.is_signature_uncertain: Final = is_signature_uncertain
         #: Whether a decorator may act on which arguments come by position.
         self.is_decorated: Final = is_signature_uncertain or hasattr(function, "__signature__")
+        # ``parameters`` may be those of a wrapper, so the function's own are searched too.
         self.injected: Final = {
             parameter.name: injection
             for parameter in (*get_function_parameters(function), *parameters)
@@ -154,7 +156,8 @@ class JobParameters:
     def hidden_parameters(self) -> dict[str, tuple[int, Any]]:
         """The parameters that decorators hide from ``signature``.
 
-        Each name maps to the parameter's position and its default.
+        Each name maps to the parameter's position and its default. If several wrappers use a name,
+        the outermost wins. ``*args`` is the sign of a wrapper that lacks ``functools.wraps``.
         """
         parameters = self.signature.parameters.values()
         has_var_positional = any(p.kind is Parameter.VAR_POSITIONAL for p in parameters)
@@ -216,7 +219,8 @@ class JobParameters:
     def values(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> ResolvedArguments:
         """Return the arguments of a valid call, including the defaults.
 
-        The result has them both by position and by name.
+        The result has them both by position and by name. If a decorator shifts the arguments, or
+        accepts a call that ``signature`` does not, only the names that are certain are known.
         """
         if args and self.has_shifted_arguments:
             return self._resolve_unambiguous_arguments(args, kwargs)
@@ -247,10 +251,7 @@ class JobParameters:
     def select_callback_arguments(
         self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: Mapping[str, Any]
     ) -> Call:
-        """Select the job arguments to pass to the callback ``function``.
-
-        An example of such a callback is the function in ``unique=``.
-        """
+        """Select the job arguments to pass to the callback ``function``."""
         return self.values(args, kwargs).select_for_callback(function)
 
     def evaluate_key_source(
@@ -278,10 +279,7 @@ class JobParameters:
             raise InvalidOption(option, source, hint)
 
     def check_callback_signature(self, function: Callable[..., Any]) -> None:
-        """Raise ``InvalidDeclaration`` if a callback does not fit the job's parameters.
-
-        An example of such a callback is the function in ``unique=``.
-        """
+        """Raise ``InvalidDeclaration`` if a callback does not fit the job's parameters."""
         # With ``**kwargs`` or a decorator, the names depend on each call, and cannot be checked
         # here. Otherwise, select the arguments of a made-up call, which raises if the callback does
         # not fit.
@@ -351,10 +349,12 @@ class ResolvedArguments(NamedTuple):
     def get(self, name: str) -> Any:
         """Return the argument ``name``.
 
-        Raises ``InvalidDeclaration`` if it cannot be found.
+        Try the arguments by name, then the position of a hidden parameter, and then the defaults
+        of the wrappers. Raises ``InvalidDeclaration`` if it cannot be found.
         """
         if name in self.parameters.injected:
             raise InvalidDeclaration(f"an option cannot use {name!r}: only an attempt fills it in")
+        # A parameter that is not hidden gets a position past the end, and no default.
         position, default = self.parameters.hidden_parameters.get(
             name, (len(self.positional_values), Parameter.empty)
         )
@@ -416,6 +416,7 @@ class ResolvedArguments(NamedTuple):
                     f"so {parameter.name!r} has no "
                     "position: use only the names of the job"
                 )
+        # The callback's ``*args`` gets the positional arguments that it has not taken yet.
         if Parameter.VAR_POSITIONAL in variadic_kinds:
             used_positions.update(range(len(args)) if is_in_order else ())
             positions_with_names = enumerate(

@@ -181,7 +181,8 @@ def _collect_health_alerts(inputs: AlertInputs, clock: datetime) -> list[Alert]:
         append_exiting_pump_note(alert_found, detector, show_job_types=inputs.show_job_types)
         for alert_found in health_alerts
     ]
-    # While everything is paused, one alert says so, and schedules are not expected to run.
+    # While everything is paused, one alert says so, and schedules are not expected to run. Each
+    # queue's view has that same pause, so the first is enough.
     if pause := next((view.global_pause for view in inputs.queues), None):
         remedy = _("Resume them when jobs may run again: %(command)s")
         remedy %= {"command": remedies.format_manage_command("backwave_resume") + " --all"}
@@ -227,9 +228,12 @@ def _queue_alerts(
 def _is_in_no_pump_grace_period(queue: QueueView, pumps: Sequence[PumpView]) -> bool:
     """Return whether a queue without pumps is still within its grace period.
 
-    The grace period is the time allowed for a deploy, unless the queue's workers may be absent.
-    Such workers may stop and leave due jobs behind, for example under a rate limit. So their grace
-    period starts again whenever one of them stops.
+    The period begins when the oldest job became due, and its length depends on the queue:
+
+    - If its workers may be absent, it is their allowed wait. Such workers may stop and leave due
+      jobs behind, for example under a rate limit. So the period starts again whenever one stops.
+    - Otherwise, if the queue has had pumps, it is the time allowed for a deploy.
+    - There is none for any other queue, nor for one that no worker group serves.
     """
     own_pumps = [view for view in pumps if queue.name in view.pump.queues]
     stops = [
@@ -263,7 +267,8 @@ def _is_queue_pump_restarting(
 def _is_pump_stopping_for_deploy(view: PumpView, clock: datetime) -> bool:
     """Return whether a pump has just stopped, or will stop soon.
 
-    A draining pump will stop soon if its ``SHUTDOWN_TIMEOUT`` is short.
+    A draining pump will stop soon if its ``SHUTDOWN_TIMEOUT`` is short. That does not hold for one
+    that exits only after its running jobs, because those may take any time.
     """
     if view.liveness is PumpLiveness.DRAINING and not view.exits_after_running_jobs:
         group = get_config().groups.get(view.pump.group)
@@ -275,7 +280,8 @@ def _is_pump_stopping_for_deploy(view: PumpView, clock: datetime) -> bool:
 def _is_drain_recent(queue: QueueView, view: PumpView, detector: StallDetector) -> bool:
     """Return whether a pump has been draining for only a short time.
 
-    This is estimated from the queue's oldest due job and the last job that the pump started.
+    This is an estimate. The drain counts as recent if no job has been due for long. It also does if
+    the pump has started a job lately, because a draining pump starts none, or if it runs no job.
     """
     since = queue.clock - SHUTDOWN_GRACE_PERIOD
     if (queue.counts.oldest_due or queue.clock) > since:
@@ -310,6 +316,7 @@ def _stopped_group_alerts(inputs: AlertInputs, clock: datetime) -> Iterator[Aler
             continue
         pumps = [view.pump for view in inputs.pumps if view.pump.group == name]
         stopped_at = max((pump.stopped_at or pump.seen_at for pump in pumps), default=None)
+        # The group's least patient queue decides. If that allows no wait, still allow for a deploy.
         grace_period = min(map(get_allowed_wait_for_worker, group.queues)) or DEPLOY_GRACE_PERIOD
         if stopped_at is not None and clock - stopped_at < grace_period:
             continue
@@ -326,15 +333,14 @@ def _stopped_group_alerts(inputs: AlertInputs, clock: datetime) -> Iterator[Aler
 
 
 def _is_absence_worth_a_note(group: GroupSettings, inputs: AlertInputs) -> bool:
-    """Return whether a group is in use, and no alert about its queues says that it lacks pumps."""
+    """Return whether a stopped group is in use and missed, and no other alert says so."""
     queues = [view for view in inputs.queues if view.name in group.queues]
     schedules = [view for view in inputs.schedules if view.schedule.queue in group.queues]
     has_had_pumps = any(view.pump.group == group.name for view in inputs.pumps)
-    return (
-        (has_had_pumps or any(view.next_at for view in schedules))
-        and not all(view.pumps for view in queues)
-        and not any(view.has_due_jobs_but_no_pump for view in queues)
-    )
+    is_in_use = has_had_pumps or any(view.next_at for view in schedules)
+    is_covered_by_other_groups = all(view.pumps for view in queues)
+    has_unserved_alert = any(view.has_due_jobs_but_no_pump for view in queues)
+    return is_in_use and not is_covered_by_other_groups and not has_unserved_alert
 
 
 def _failed_delivery_alerts(clock: datetime) -> Iterator[Alert]:
@@ -380,6 +386,12 @@ def _failure_alerts(
     expired_counts: Mapping[str, CappedCount],
     clock: datetime,
 ) -> Iterator[Alert]:
+    """Yield up to two alerts for each failure.
+
+    Its quarantined jobs get a "quarantined" alert. Its dead letters get a "failing" alert, and if
+    there is none, the jobs that wait for a retry get a "retrying" alert. By failure,
+    ``expired_counts`` has the number of jobs that have expired in line behind its jobs.
+    """
     for failure in failures:
         # Quarantined jobs get an alert of their own, so ``dead`` has only the dead letters.
         dead = failure.dead._replace(number=failure.dead.number - failure.quarantined.number)
@@ -412,6 +424,7 @@ def _failure_alerts(
                     expired.number,
                 )
                 text = f"{text} {note % {'count': expired}}"
+                # This filter selects those expired jobs as well as the dead letters.
                 about, command = _link_and_requeue(
                     {"stopped_by": f"{failure.wire_name}:{failure.fingerprint}"}
                 )
@@ -430,12 +443,12 @@ def _failure_alerts(
             yield new_alert("failing", text, remedy % {"command": command}, about)
         elif failure.retrying:
             remedy = _("Fix the cause. The jobs are retried automatically.")
-            yield new_alert(
-                "retrying", text, remedy, _build_requeue_link_and_command(failure, "scheduled")[0]
-            )
+            about, _command = _build_requeue_link_and_command(failure, "scheduled")
+            yield new_alert("retrying", text, remedy, about)
 
 
 def _failure_sentences(row: FailureGroupSummary, *, dead: int, clock: datetime) -> Iterator[str]:
+    """Yield the sentences of a failure's alert, as templates that the caller fills in."""
     if not row.error:
         yield _("%(type)s failed.")
     elif clock - row.last_at < RECENT_FAILURE_WINDOW:
@@ -465,6 +478,7 @@ def _build_requeue_link_and_command(
 
 
 def _link_and_requeue(filters: Mapping[str, str]) -> tuple[tuple[str, str], str]:
+    """Return the ``Alert.about`` and the requeue command for the jobs that match ``filters``."""
     options = (
         word for name, value in filters.items() for word in (f"--{name.replace('_', '-')}", value)
     )
@@ -540,7 +554,10 @@ def _lost_pump_alerts(pumps: Sequence[PumpView], clock: datetime) -> Iterator[Al
 
 
 def _is_worker_group_down(lost_pump: PumpView, pumps: Sequence[PumpView]) -> bool:
-    """Return whether the group of ``lost_pump`` is halted, rather than just renamed."""
+    """Return whether the group of ``lost_pump`` is halted, rather than just renamed.
+
+    A group counts as renamed if the settings no longer have it, and other pumps serve its queues.
+    """
     group = lost_pump.pump.group
     queues = lost_pump.pump.queues
     is_served = all(any(view.serves(queue) for view in pumps) for queue in queues)

@@ -12,7 +12,7 @@ from django.db.models import F, Max, OuterRef, Subquery
 
 from backwave_django.conf import get_config
 from backwave_django.core.durations import clamp_seconds_to_duration
-from backwave_django.core.lifecycle.attempt_counts import ALL_TIME, COUNT_PERIOD
+from backwave_django.core.lifecycle.attempt_counts import ALL_TIME
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
 from backwave_django.core.lifecycle.trials import TrialStage
 from backwave_django.jobs.declare.registry import registry
@@ -22,6 +22,8 @@ from backwave_django.monitor.pumps import ENDED_PUMP_STATES, PumpView
 
 #: A job may take this many times as long as the longest successes of its type.
 _HUNG_RUN_TIME_FACTOR: Final = 2
+#: A job that still runs this long after its timeout is not going to be ended by it.
+_TIMEOUT_MARGIN: Final = timedelta(minutes=5)
 #: The maximum number of running jobs that are read.
 _MAX_RUNNING_JOBS_READ: Final = 20_000
 
@@ -95,7 +97,8 @@ class RunningJobReader:
     def hung_jobs(self) -> frozenset[RunningJob]:
         """The running jobs that have shown no progress for too long.
 
-        Jobs that a timeout will still end are left out.
+        Jobs that a timeout will still end are left out. So are those whose type has succeeded after
+        long runs, until they have been silent for twice as long as those runs took.
         """
         silent_jobs = [
             job for job in self.running_jobs if job.has_begun and self._has_no_recent_progress(job)
@@ -123,10 +126,14 @@ class RunningJobReader:
         if silent_for <= DEFAULT_STALL_THRESHOLD:
             return False
         timeout = self._get_job_timeout(job)
-        return timeout is None or self._clock - job.acquired_at > timeout + COUNT_PERIOD
+        return timeout is None or self._clock - job.acquired_at > timeout + _TIMEOUT_MARGIN
 
     def _get_job_timeout(self, job: RunningJob) -> timedelta | None:
-        """Return the timeout of a running job, or ``None`` if it has none."""
+        """Return the timeout of a running job, or ``None`` if it has none.
+
+        The job's own timeout comes first, then that of its type, and then that of its worker group.
+        A Celery task may have its limit in its payload, which is read only if the type asks for it.
+        """
         if job.timeout_seconds is not None:
             return clamp_seconds_to_duration(job.timeout_seconds)
         with suppress(Exception):  # Finding one of Django's tasks imports the project's code.

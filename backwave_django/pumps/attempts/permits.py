@@ -41,8 +41,10 @@ class CallPermit:
         self.window: CallWindow | None = None
         #: The answer to the last request.
         self.answer: PermitAnswer = Future()
+        #: Whether the job function has been called under this permit. Later calls need none.
         self.is_used = False
-        #: Whether the permit has expired at a point where the attempt could not ask for another.
+        #: Whether the permit has expired inside a transaction on SQLite, where the attempt cannot
+        #: ask for another. The runner then gets a new one outside it, and begins again.
         self.was_missed = False
 
     def is_valid(self, clock: Clock) -> bool:
@@ -59,7 +61,11 @@ class CallPermit:
         return self._read_answer()
 
     def wait(self, clock: Clock) -> bool:
-        """Wait until the job function may be called. Return false if it may not."""
+        """Wait until the job function may be called. Return false if it may not.
+
+        Sleep if the permit's window is still ahead, and ask for a new permit if there is none or it
+        has expired. The wait fails if the attempt is asked to stop, or the pump gives no permit.
+        """
         while not self.is_valid(clock):
             if seconds := self._seconds_until_valid(clock):
                 with short_switch_interval:
@@ -101,6 +107,7 @@ class CallPermit:
         return not (self.answer.done() or self._signals.cancel_reason)
 
     def _read_answer(self) -> CallWindow | None:
+        """Keep and return the new window, or ``None`` if a stop request came before the answer."""
         self.window = self.answer.result() if self.answer.done() else None
         return self.window
 

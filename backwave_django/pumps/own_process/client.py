@@ -194,6 +194,7 @@ class PumpProcesses:
             if _must_stop(assignment.signals) or purpose is Purpose.PRECAUTION:
                 return None
             self.failing_purposes.add(purpose)
+            # The job goes back to its queue as if this pump did not know its type.
             return e.AttemptUnroutable(
                 lease_id=job.lease_id,
                 started_at=self._clock.now(),
@@ -204,6 +205,10 @@ class PumpProcesses:
         return event
 
     def _run_in_any_process(self, assignment: Assignment, purpose: Purpose) -> e.AttemptEnded:
+        """Run an attempt in the pool or in a new process.
+
+        Raises ``_NotBegunError``, or ``MemoryIsShort`` if the job should run on a thread instead.
+        """
         if assignment.is_pooled:
             return self._run_in_pool(assignment)
         try:
@@ -237,7 +242,7 @@ class PumpProcesses:
             should_give_up=partial(_must_stop, signals),
         )
         if process is None:
-            if not _must_stop(signals):
+            if not _must_stop(signals):  # Giving up for a stop request is no failure to start.
                 self._backoff.record_failure()
             raise _NotBegunError
         self._backoff.record_success()
@@ -262,7 +267,7 @@ class PumpProcesses:
 
     def _run_in_pool(self, assignment: Assignment) -> e.AttemptEnded:
         """Offer a job to the pool's processes until one has begun it."""
-        # All the idle processes may have died, so this allows for one more.
+        # Every idle process may have died, so allow one try for each, and one for a new process.
         for _ in range(self._group.pool_size + 1):
             if (process := self.pool.acquire(assignment.signals)) is None:
                 break
@@ -279,6 +284,7 @@ class PumpProcesses:
         raise _NotBegunError
 
     def _watch(self, assignment: Assignment, process: JobProcess) -> e.AttemptEnded | None:
+        """Send the job to ``process`` and follow it. Return ``None`` if it never began the job."""
         return AttemptWatcher(assignment, process, clock=self._clock, progress=self._progress).run()
 
 

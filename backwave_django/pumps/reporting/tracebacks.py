@@ -97,7 +97,11 @@ def join_traceback(entries: Sequence[TracebackType]) -> TracebackType | None:
 
 
 def is_printable(error: BaseException) -> bool:
-    """Return whether the messages of ``error`` and its causes fit any UTF-8 stream."""
+    """Return whether the messages of ``error`` and its causes fit any UTF-8 stream.
+
+    Only then may the exception itself be passed to log handlers. This also tries the other
+    operations that logging performs on it, because its class may make any of them raise.
+    """
     current: BaseException | None = error
     try:
         for _ in range(_MAX_CAUSE_CHAIN_LENGTH):
@@ -137,7 +141,8 @@ def truncate_middle(text: str, *, maximum: int) -> str:
 def _join_head_and_tail(begin: str, end: str, *, missing: int, maximum: int) -> str:
     """Join the start of ``begin`` and the end of ``end``.
 
-    A notice between them says how many characters were cut.
+    The result has ``maximum`` characters. A notice in the middle says that ``missing`` were cut,
+    and the start gets two thirds of the remaining space.
     """
     notice = f"\n... {missing:,} characters cut ...\n"
     head = (maximum - len(notice)) * 2 // 3
@@ -150,6 +155,7 @@ def _truncate_and_escape(text: str, *, maximum: int) -> str:
     if len(text) <= maximum:
         # Escaping can make the text too long after all.
         return truncate_middle(make_storable(text), maximum=maximum)
+    # Only the two ends can be kept, so the middle of a huge text is never escaped.
     begin = make_storable(text[:maximum])
     end = make_storable(text[-maximum:])
     return _join_head_and_tail(begin, end, missing=len(text) - maximum, maximum=maximum)

@@ -27,17 +27,20 @@ class FastPathCache(Struct):
     It only makes claims faster.
     """
 
+    #: The known levels, as queue and stored priority, each with its last claimed job.
     last_claimed: dict[tuple[str, int], JobPosition] = field(default_factory=dict)
     #: The queues of the last survey. Empty if it found limits or due keyed jobs, which need a
     #: survey each time.
     queues: frozenset[str] = frozenset()
-    #: Nothing was due. Until a hint arrives, a survey finds as much as a claim would.
+    #: Whether nothing was due at the last survey, or a fast claim has emptied the levels since.
+    #: Without a hint, the next claim then surveys, because the known levels have nothing to lease.
     idle: bool = False
-    #: The last due jobs were all keyed, so the next hinted one probably needs a survey too.
+    #: Whether the last due jobs that a survey found were all keyed. The next hinted job probably is
+    #: too, and a fast claim for it would be wasted.
     expects_keyed: bool = False
     surveyed_at: datetime = FIRST_POSITION.due_at
     trusted_until: datetime = FIRST_POSITION.due_at
-    #: A keyed job that is due after this time ends the fast path.
+    #: The fast path leases nothing if a keyed job of its levels has become due after this time.
     keyed_after: datetime = FIRST_POSITION.due_at
 
     def can_skip_survey(self, queues: Sequence[str], *, has_hint: bool, now: datetime) -> bool:
@@ -124,7 +127,7 @@ def try_postpone_survey(
     survey_at = now + HINT_THROTTLE_WINDOW
     if survey_at > cache.surveyed_at + request.may_overlook_for:
         return None
-    cache.idle = True
+    cache.idle = True  # So the next claim surveys, unless it has a hint.
     return survey_at
 
 

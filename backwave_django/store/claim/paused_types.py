@@ -168,8 +168,8 @@ def restore_jobs_of_ended_pauses(
     """
     ended = [pause.name for pause in pauses if not pause.is_active(now=now)]
     memory = session.get_state(PausedJobTypeCache)
-    memory.has_more_to_restore = bool(ended)
     if not (ended and housekeeping.may_work):
+        memory.has_more_to_restore = bool(ended)
         return False
     memory.has_more_to_restore = False
     batches = _MAX_RESTORE_BATCHES_PER_CLAIM if housekeeping.allowance is Housekeeping.FULL else 1
@@ -180,7 +180,7 @@ def restore_jobs_of_ended_pauses(
                     yield_to_other_writers(session)
                 if not restore_parked_jobs(session, name, now=now):
                     break
-            else:
+            else:  # This pause has used all its batches, and still has parked jobs.
                 memory.has_more_to_restore = True
     return True
 
@@ -194,7 +194,8 @@ def park_paused_jobs(
         return False
     if not housekeeping.may_work:
         return _has_unread_pages(session, survey, now)
-    # Once a page was full, a busy pump stops immediately, and any other after this many jobs.
+    # A full page means that its scan has more to read, so a later claim must go on anyway. A busy
+    # pump stops at the first such page, and any other once it has also read ``enough_jobs``.
     enough_jobs = session.tuning.page if housekeeping.allowance is Housekeeping.FULL else 0
     jobs_read = 0
     has_more = False
@@ -224,12 +225,17 @@ def _has_unread_pages(session: Session, survey: Survey, now: datetime) -> bool:
 def _iter_level_pages(
     session: Session, survey: Survey, now: datetime
 ) -> Iterator[list[_DueJobRow]]:
-    """Yield the next page of the plain, the unshelved and the due parked jobs of each level."""
+    """Yield the next page of the plain, the unshelved and the due parked jobs of each level.
+
+    A scan that has reached its end rests for ``_NEW_JOBS_SCAN_INTERVAL``, and then reads on from
+    there. Once it has expired, it starts again from the beginning.
+    """
     scans = session.get_state(PausedJobTypeCache).scans
     for due_jobs in _iter_scan_targets(session, survey, now):
         scan = scans.setdefault(due_jobs, _ParkingScanPosition())
         if scan.expires_at and scan.expires_at <= now:
             scan = scans[due_jobs] = _ParkingScanPosition()
+        # ``abs`` ends the rest if the clock has been set back.
         elif scan.caught_up_at and abs(now - scan.caught_up_at) < _NEW_JOBS_SCAN_INTERVAL:
             continue
         after = ShelfPosition(0, due_jobs.priority, scan.after)
@@ -250,6 +256,7 @@ def _iter_scan_targets(session: Session, survey: Survey, now: datetime) -> Itera
             yield _DueJobs(level.queue, level.priority, SELECT_DUE_KEYED_PAGE)
     first_parked = session.get_state(PausedJobTypeCache).first_parked
     for queue, last_shelf in survey.last_shelves.items():
+        # Parked jobs are on a shelf of their own, so a queue without shelves has none.
         if last_shelf is not None and queue not in first_parked:
             first_jobs = _FIRST_PARKED_JOB_OF_EACH_PRIORITY(session.executor, {"queue": queue})
             first_parked[queue] = list(first_jobs)

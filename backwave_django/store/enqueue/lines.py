@@ -203,7 +203,10 @@ def join_lines(
 def _lock_last_jobs(
     session: Session, jobs: Sequence[NewJob], last_by_key: Mapping[str, LastJobWithKeyRow]
 ) -> dict[str, LastJobWithKeyRow]:
-    """Lock the last job of each line, and return these jobs as they are now."""
+    """Lock the last job of each line, and return these jobs as they are now.
+
+    Raises ``UniqueKeyHoldersChanged`` if a key has passed to a job that this call has not locked.
+    """
     executor = session.executor
     keys = sorted_unique_keys(jobs)
     # On MySQL, this call takes all the locks, and it only remains to read the jobs again. On the
@@ -240,7 +243,10 @@ def _find_overdue_locked_debounced_jobs(
         and (last := last_by_key.get(job.unique_key or ""))
         and last.created_at + job.debounce.max_wait <= session.record_database_time(last.read_at)
     }
-    return overdue - lock_job_ids(session, overdue, may_wait=False) if overdue else overdue
+    if not overdue:
+        return set()
+    locked_by_us = lock_job_ids(session, overdue, may_wait=False)
+    return overdue - locked_by_us
 
 
 def _insert_and_link_jobs(
@@ -294,5 +300,6 @@ def move_to_end_of_line(session: Session, job_id: UUID, *, last: UUID) -> bool:
     executor.execute(_DELETE_SUCCESSOR_DEPENDENCIES, {"jobs": [job_id]})
     executor.execute(RELEASE_UNIQUE_KEYS, {"jobs": [last]})
     executor.execute(_INSERT_LINE_DEPENDENCY, {"parent": last, "child": job_id})
+    # If ``last`` is running, its report may miss the new dependency. A sweep then settles it.
     add_to_settle_queue(session, [last])
     return True

@@ -114,6 +114,7 @@ def rerun(
             after = {name: str(value) for name, value in values.items() if value}
             audit.add_entry("rerun", ("job", str(job_id)), {}, after, answer.result)
             results[job_id] = answer
+        # A hint has the user's priority, and a row has its negation.
         due = (job for job in locked.values() if results[job.id].rerun_as)
         announce_due_jobs(session, [(job.queue, -job.priority) for job in due])
     return order_results_by_job(job_ids, results)
@@ -131,6 +132,11 @@ def _find_refusal(
     *,
     is_bulk: bool,
 ) -> str | None:
+    """Return why a job cannot be rerun, or ``None``.
+
+    A bulk action skips the jobs that have been rerun before, so repeating it enqueues nothing
+    twice. An operator can still rerun such a job by itself.
+    """
     if job.state is not JobState.SUCCEEDED:
         return f"only a succeeded job can be rerun, and this one is {describe_state(job.state)}"
     if is_bulk and session.executor.fetch(_SELECT_EARLIER_RERUN, {"target": str(job.id)}):
@@ -151,6 +157,7 @@ def _find_winning_job(session: Session, job: LockedJob, *, is_bulk: bool) -> New
 
 
 def _refuse_outdated(job: LockedJob, newer: NewerJobRow) -> ActionAnswer:
+    """Return a conflict if the newer job is unfinished, and else a refusal that points to it."""
     if newer.newer_state not in TERMINAL_JOB_STATES:
         return _build_conflict(job, holder=newer.newer_id)
     action = "rerun" if newer.newer_state is JobState.SUCCEEDED else "requeue"
@@ -179,6 +186,10 @@ def _enqueue_copy(
     *,
     now: datetime,
 ) -> EnqueueResult:
+    """Enqueue a copy of ``job``, with the rows that it needs.
+
+    If another job holds the unique key, nothing is copied, and the result names that job.
+    """
     (original,) = session.executor.fetch(_SELECT_ORIGINAL, {"job": job.id})
     # In a workflow of its own, the copy still finds the outputs of earlier steps by their names.
     ids = {job.id: new_id()}
@@ -212,11 +223,15 @@ def _select_kept_checkpoints(
 ) -> list[StoredCheckpoint]:
     """Return a job's oversized arguments, and its steps and events before ``from_step``."""
     if from_step is None:
-        # Inputs with a label are the old job's notes, such as who has received its email.
+        # The other rows from outside are about the old job's work, such as its events, or who has
+        # received its email. The copy starts afresh, so it must not see them.
         return [row for row in saved if row.is_from_outside and is_piece_of_arguments(row.name)]
-    first, names = checkpoints_to_delete_from_step(from_step, saved)
+    # The copy lacks the same steps that a requeue from ``from_step`` would delete.
+    first_dropped_id, dropped_names = checkpoints_to_delete_from_step(from_step, saved)
     kept = [
-        row for row in saved if row.is_from_outside or (row.id < first and row.name not in names)
+        row
+        for row in saved
+        if row.is_from_outside or (row.id < first_dropped_id and row.name not in dropped_names)
     ]
     # The copy gets neither the events for waits that it has yet to begin, nor the old job's last
     # wait.

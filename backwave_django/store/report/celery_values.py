@@ -1,6 +1,8 @@
 """Writes the results of Celery's tasks, singly or in a pump's batch before its report.
 
-A *final* value, such as a task's success, is never overwritten.
+A *final* value, such as a task's success, is never overwritten. A pump must not hang on a row that
+another transaction has locked. So it writes with a very short lock timeout, and tells its caller
+which results it has left out.
 """
 
 from collections.abc import Sequence
@@ -23,6 +25,8 @@ SET value = excluded.value, is_final = excluded.is_final, expires_at = excluded.
   owner = excluded.owner
 WHERE NOT backwave_celeryvalue.is_final
 """
+# MySQL's upsert has no WHERE. So it inserts an empty row if there is none, and then updates the row
+# if the SELECT finds that it is not final.
 UPSERT_CELERY_VALUE: Final = Statement(
     f"{_INSERT_SQL} (%(name)s, %(value)s, %(is_final)s, %(expires_at)s, %(owner)s)"
     + _UPDATE_UNLESS_FINAL_SQL,
@@ -35,7 +39,8 @@ UPSERT_CELERY_VALUE: Final = Statement(
 )
 
 
-#: On PostgreSQL, this is true, and limits the lock waits of its own statement.
+#: An expression that is always true, and sets PostgreSQL's lock timeout as a side effect. As the
+#: value of ``is_final``, it limits the waits of an upsert without the need for another statement.
 _TRUE_WITH_LOCK_TIMEOUT_SQL: Final = "set_config('lock_timeout', '20ms', true) <> ''"
 #: Makes lock waits as short as possible. That is one second on MySQL. Only MariaDB reads the SQL
 #: comment, which makes it zero.
@@ -71,7 +76,8 @@ def write_unlocked_celery_results(
     for start in range(0, len(rows), _ROWS_PER_WRITE):
         chunk = rows[start : start + _ROWS_PER_WRITE]
         if not _try_write_results(session, chunk):
-            # Some row of the chunk is locked. Write them one by one, to find out which.
+            # Some row of the chunk is locked. Unless it is the only one, write them one by one to
+            # find out which.
             locked |= {
                 row.name
                 for row in chunk
@@ -103,11 +109,13 @@ def _write_results_in_one_statement(session: Session, rows: Sequence[CeleryTaskR
         for n, row in enumerate(rows)
         for column, value in row._asdict().items()
     }
+    # SQLite has one writer, and so no row locks to wait for.
     true_sql = "{true}" if session.database.has_one_writer else _TRUE_WITH_LOCK_TIMEOUT_SQL
     session.executor.execute(_build_bulk_upsert(len(rows), true_sql), values)
 
 
 def _write_results_in_steps(session: Session, rows: Sequence[CeleryTaskResult]) -> None:
+    """Write the rows on MySQL, where the lock timeout belongs to the session."""
     executor = session.executor
     executor.execute(_SHORTEN_LOCK_TIMEOUT, {})
     try:

@@ -186,6 +186,8 @@ def is_outage(error: BaseException) -> bool:
         code: int | None = getattr(origin, "sqlite_errorcode", None)
         return code is not None and code & 0xFF not in _SQLITE_PERMANENT_CODES
     if (number := _mysql_errno_in_args(origin)) is not None:
+        # The driver uses these two classes for the numbers that it does not know. Its other
+        # classes, such as ``IntegrityError``, are faults of the statement.
         is_unclassified = type(origin).__name__ in {"OperationalError", "InternalError"}
         return is_unclassified and number not in _MYSQL_PERMANENT_CODES
     state = sqlstate(origin)
@@ -294,12 +296,13 @@ def translate_errors[**P, R](method: Callable[P, R]) -> Callable[P, R]:
 def close_lost_django_connection() -> None:
     """Close this thread's connection to the jobs' database if it is lost, so that a retry can work.
 
-    Django does that only at the end of a request, which a scheduler or a daemon never has. A
-    transaction or a job must not go on in a new session unawares.
+    Django does that only at the end of a request, which a scheduler or a daemon never has. Inside a
+    transaction or a job, the connection stays as it is, because these must not go on in a new
+    session unawares.
     """
     for connection in connections.all(initialized_only=True):
         is_suspect = connection.connection is not None and connection.errors_occurred
-        may_close = connection.autocommit and current() is None
+        may_close = connection.autocommit and current() is None  # No transaction, and no job.
         is_ours = is_suspect and connection.alias == get_config().database
         if is_ours and may_close and not connection.is_usable():
             connection.close()

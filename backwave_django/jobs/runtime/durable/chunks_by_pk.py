@@ -33,13 +33,14 @@ def can_page_tracked_queryset(tracked: QuerySet[Any], position: object) -> bool:
     has_offset_position = isinstance(position, dict) and ROW_COUNT_KEY in position
     with suppress(UsageError):
         check_pageable(tracked)
-        # Paging is ruled out by a position that counts rows, by values that are grouped or
-        # distinct, and by an order other than that of the primary key.
-        if not (
-            has_offset_position
-            or (not yields_models(tracked) and (query.distinct or query.group_by is not None))
-            or _has_non_pk_ordering(tracked, query.order_by or default_ordering or ())
-        ):
+        # Paging is ruled out in three cases. An earlier attempt may have saved a count of rows,
+        # which gives no primary key to go on from. Grouped or distinct values may each stand for
+        # several primary keys. Or the job expects another order than that of the primary key.
+        has_merged_rows = not yields_models(tracked) and (
+            query.distinct or query.group_by is not None
+        )
+        ordering = query.order_by or default_ordering or ()
+        if not (has_offset_position or has_merged_rows or _has_non_pk_ordering(tracked, ordering)):
             return True
     warn(
         "chunks() cannot read the queryset in track() by primary key, so it cannot continue if "
@@ -50,6 +51,7 @@ def can_page_tracked_queryset(tracked: QuerySet[Any], position: object) -> bool:
 
 def _has_non_pk_ordering(rows: QuerySet[Any], ordering: Sequence[object]) -> bool:
     """Return whether ``ordering`` sorts by anything but the ascending primary key."""
+    # ``reverse()`` turns ``standard_ordering`` off, after which ``-pk`` is the ascending order.
     sign = "" if rows.query.standard_ordering else "-"
     return not is_order_of_primary_key(rows.model, ordering, sign=sign)
 
@@ -57,7 +59,11 @@ def _has_non_pk_ordering(rows: QuerySet[Any], ordering: Sequence[object]) -> boo
 def is_order_of_primary_key(
     model: type[Model], ordering: Sequence[object], *, sign: str = ""
 ) -> bool:
-    """Return whether reading by primary key, which may be composite, satisfies ``ordering``."""
+    """Return whether reading by primary key, which may be composite, satisfies ``ordering``.
+
+    ``sign`` is the prefix that each name must have. Names after the last field of the key do not
+    matter, because the key is unique.
+    """
     if ordering and ordering[0] == f"{sign}pk":
         return True
     return all(
@@ -67,7 +73,7 @@ def is_order_of_primary_key(
 
 
 def order_by_primary_key(rows: QuerySet[Any]) -> QuerySet[Any]:
-    """Return the queryset ordered by primary key."""
+    """Return the queryset in ascending order of its primary key, even after ``reverse()``."""
     if _has_non_pk_ordering(rows, rows.query.order_by):
         warn("chunks() ignores order_by(), and reads by primary key: pass a list to keep the order")
     return (rows if rows.query.standard_ordering else rows.reverse()).order_by("pk")
@@ -113,6 +119,7 @@ def iter_chunks_by_primary_key(
         )
     if not rows_yielded:
         return
+    # If more rows match now than were yielded, some have joined the part that was already read.
     missed = ordered.filter(pk__lte=last_pk).count() - rows_yielded
     if missed > 0:
         warn(
@@ -124,6 +131,7 @@ def iter_chunks_by_primary_key(
 
 def _read_models(ordered: QuerySet[Any], size: int) -> tuple[list[Any], Any] | None:
     """Return the first chunk of a queryset and its last primary key, or ``None`` without rows."""
+    # The extra row shows whether the last key goes on beyond the chunk.
     if not (fetched := list(ordered[: size + 1])):
         return None
     chunk = fetched[:size]

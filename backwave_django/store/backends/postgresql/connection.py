@@ -210,7 +210,10 @@ class PostgresPumpConnection(PumpConnection):
             self._run_statement(statement, parameters[-1])
 
     def create_lock_connection(self) -> PostgresPumpConnection | None:
-        """Return a further connection, or ``None`` behind a pooler that may share sessions."""
+        """Return a connection for the pump's shutdown lock, which lasts as long as its session.
+
+        Return ``None`` behind a pooler that may share sessions.
+        """
         if self.needs_transaction():
             return None
         return _LockConnection(
@@ -238,6 +241,11 @@ class PostgresPumpConnection(PumpConnection):
     def _run_statement(
         self, statement: Statement[Any], parameters: Mapping[str, object], *, place: int = 0
     ) -> psycopg.Cursor[Any]:
+        """Run a statement, and return the cursor that has its result.
+
+        ``place`` is its index in a pipeline. The results are read only afterwards, so a statement
+        that occurs twice in one pipeline needs two cursors.
+        """
         cursor = self._cursors.get((statement, place))
         if cursor is None:
             if len(self._cursors) >= _MAX_PREPARED_STATEMENTS:
@@ -252,6 +260,7 @@ class PostgresPumpConnection(PumpConnection):
 
     def needs_transaction(self) -> bool:
         """Return whether a statement must open a transaction to get the pump's settings."""
+        # Only an open connection shows whether there is an unexpected pooler.
         if self._cursor is None and not self._is_behind_pooler:
             self._ensure_cursor()
         return self._is_behind_pooler and not self._in_transaction
@@ -309,6 +318,7 @@ class PostgresPumpConnection(PumpConnection):
         return connect(self.using, options, max_wait_seconds=self._max_wait_ms / 1000)
 
     def _apply_session_settings(self, cursor: psycopg.Cursor[Any], *, local: bool) -> None:
+        """Make the pump's settings for the session, or with ``local`` for the open transaction."""
         max_wait = f"{int(self._max_wait_ms * _SERVER_TIMEOUT_FRACTION)}ms"
         settings = {
             **PLANNER_SETTINGS,
@@ -323,11 +333,13 @@ class PostgresPumpConnection(PumpConnection):
         if cursor.connection.info.server_version >= _FIRST_VERSION_WITH_TRANSACTION_TIMEOUT:
             # No other timeout applies between the statements of a pipeline. Without this, a pump
             # that is frozen there keeps its leases locked, and nobody can recover its jobs.
-            settings["transaction_timeout"] = f"{min(6 * self._max_wait_ms, _MAX_TIMEOUT_MS)}ms"
+            lease_ms = 6 * self._max_wait_ms  # ``max_database_wait`` is a sixth of a lease.
+            settings["transaction_timeout"] = f"{min(lease_ms, _MAX_TIMEOUT_MS)}ms"
         if not local:
             settings.update(SERVER_KEEPALIVE_SETTINGS)
         role = connections[self.using].settings_dict["OPTIONS"].get("assume_role")
-        if role and local:  # Django has set it for the session
+        # Django has set the role for one session, but a pooler may have given us another.
+        if role and local:
             settings["role"] = role
         # One statement makes all settings. Each call has three parameters: name, value and
         # ``local``.
@@ -340,7 +352,10 @@ class PostgresPumpConnection(PumpConnection):
 
 
 class _LockConnection(PostgresPumpConnection):
-    """A further connection of a pump that has already found that it shares no session."""
+    """A pump's second connection, which holds a lock for as long as its session lasts.
+
+    The pump has already found that it shares no session.
+    """
 
     def _may_share_session(self, connection: psycopg.Connection[Any]) -> bool:
         # Checking a pooler's mode again would take yet another of its sessions.
