@@ -131,6 +131,7 @@ def _find_admin_sites(request: HttpRequest) -> list[AdminSite]:
 
 
 def _is_about_failed_jobs(alert: Alert) -> bool:
+    """Return whether jobs have ended badly. That shows in red, but passes the health check."""
     return ALERT_RULES[alert.code].severity is Severity.ERROR
 
 
@@ -291,7 +292,10 @@ class _DashboardBuilder:
             yield AlertRow(headline, cause, "", bad=False, links=links, key=f"due {view.name}")
 
     def _alert_links(self, alert: Alert) -> Iterator[AlertLink]:
-        """Yield the links of an alert, the most useful one first."""
+        """Yield the links of an alert, the most useful one first.
+
+        ``key`` is the subject's name, except for "jobs", where it is a query for the job list.
+        """
         kind, key = alert.about or ("", "")
         if kind == "jobs":
             yield from self._job_links(alert, key)
@@ -323,6 +327,7 @@ class _DashboardBuilder:
             yield AlertLink(_("Show error messages"), self._admin_url("failuregroup", "changelist"))
 
     def _limit_links(self, code: str, limit: str) -> Iterator[AlertLink]:
+        """Link to the limits, and before that to each key under ``limit`` that has an outage."""
         for outage in self._overview.outages:
             if (code, limit) != ("outage", outage.limit):
                 continue
@@ -405,6 +410,7 @@ class _DashboardBuilder:
             bad=bool(dead),
         )
         pumps = self._admin_url("pump", "changelist") if self._visible_sections["pump"] else ""
+        # Having no pump may be intended, so the tile is red only with due jobs and a severe alert.
         lacks_pumps = (
             bool(overview.due)
             and not overview.pumps

@@ -139,7 +139,8 @@ class Backend(ChordBackend):
     ) -> Iterator[tuple[str, Any]]:
         """Read the results of the tasks in ``last_values`` once.
 
-        Each task that has ended is removed, and yielded with its metadata.
+        Each task that has ended is removed, and yielded with its metadata. For the others, the dict
+        keeps the value that was read, so that ``on_message`` hears of each change only once.
         """
         values = self.mget([self.get_key_for_task(task_id) for task_id in last_values])
         for task_id, value in zip(tuple(last_values), values, strict=True):
@@ -166,5 +167,6 @@ class Backend(ChordBackend):
         super().mark_as_failure(
             task_id, exc, traceback, request, store_result, call_errbacks, state
         )
+        # Celery keeps the rest of a chain in reverse order, with the next task last.
         steps = getattr(request, "chain", None) or ()
         fail_unreached_tasks(self, steps[::-1], exc, stores_results=store_result)

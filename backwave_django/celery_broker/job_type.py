@@ -58,7 +58,11 @@ class CeleryTaskJobType(JobType[..., Any]):
         return Call((Message.from_payload(payload),), {})
 
     def _get_job_timeout(self, payload: Callable[[], str]) -> timedelta | None:
-        """Return a task's timeout: the hard time limit, or else the soft one, or ``None``."""
+        """Return a task's timeout: the hard time limit, or else the soft one, or ``None``.
+
+        The health check asks this, to tell whether a job is hung. The job type's ``timeout`` is the
+        hard limit. A call may have its own soft limit, so that is read from the job's message.
+        """
         if self.timeout is not None:
             return self.timeout
         limits = get_time_limits(
@@ -151,6 +155,8 @@ def _convert_rate_limit(task: Any, key: str) -> Limit | None:
     per_second = 0 if task.app.conf.worker_disable_rate_limits else rate(task.rate_limit)
     if not per_second:
         return None
-    # In lowest terms, because Celery spreads the starts evenly: "10/m" is one in 6 seconds.
+    # Celery gives the rate as a float, so find the fraction that it stands for, with a period of up
+    # to a year. That is in lowest terms, which spreads the starts evenly, as Celery does: "10/m" is
+    # one in 6 seconds.
     starts = Fraction(per_second).limit_denominator(366 * _SECONDS_PER_DAY)
     return Limit(key, rate=f"{starts.numerator}/{starts.denominator} seconds", strict=False)

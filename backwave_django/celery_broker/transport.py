@@ -112,6 +112,11 @@ class Channel(virtual.Channel):
         return queue_names
 
     def _handle_control_message(self, broker_message: Message) -> None:
+        """Store a project's own command for all workers, or answer one of Celery's right here.
+
+        The answers go into ``_control_replies``, where Celery then reads them as if workers had
+        sent them.
+        """
         command = broker_message.to_kombu_message([str(broker_message.content_type)]).payload
         if call_outside_event_loop(
             partial(broadcasts.is_custom_control_command, command["method"])

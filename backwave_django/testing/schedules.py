@@ -77,7 +77,8 @@ class HarnessStore(ShortcutStore):
     def make_visits_due(self) -> bool:
         """Let the next pump visit all closed owners, which a real one may put off for a day.
 
-        Return whether the last pump has seen a closed owner.
+        Return false if the last sweep has found no closed owner to visit. That runs no statement,
+        so tests without owners pay nothing.
         """
         if read_next_visit_time(self) is None:
             return False
@@ -85,7 +86,7 @@ class HarnessStore(ShortcutStore):
         return True
 
     def find_next_erasure_time(self) -> datetime | None:
-        """Return when the next erasure of an owner is due, if the last pump has seen any."""
+        """Return when an owner is next erased, or ``None``. This too goes by the last sweep."""
         if read_next_visit_time(self) is None:
             return None
         rows = self.executor.fetch(_SELECT_NEXT_ERASURE, {"now": self.clock()})
@@ -116,7 +117,8 @@ class HarnessStore(ShortcutStore):
     def restart_schedules(self, *, only_later: bool) -> None:
         """Make schedules count from the virtual time, as if they had just been stored.
 
-        With ``only_later``, those that were stored before that time stay as they are.
+        With ``only_later``, those that were stored before that time stay as they are. A test's
+        second harness passes that, so that it continues where the first has stopped.
         """
         now = self.clock()
         rows = read_schedules(self, SELECT_ALL_SCHEDULES)

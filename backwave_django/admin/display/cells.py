@@ -136,9 +136,11 @@ def format_attempt_number(job: Job) -> str:
     """
     if not job.run:
         return EMPTY_CELL
+    # ``spent`` counts the failed attempts, so one that runs, waits or has succeeded is the next.
     ended_without_success = job.terminal_at is not None and job.state != JobState.SUCCEEDED
     number = job.spent if ended_without_success else job.spent + 1
-    if job.state == JobState.CANCELLED and not (job.spent and job.fingerprint):
+    has_last_attempt_failed = job.spent and job.fingerprint
+    if job.state == JobState.CANCELLED and not has_last_attempt_failed:
         number += 1  # It was cancelled during an attempt, which ``spent`` does not count.
     text = f"{number}/{job.max_attempts}" if _is_maximum_relevant(job) else str(number)
     is_waiting = job.terminal_at is None and job.state != JobState.LEASED
@@ -153,8 +155,9 @@ def _is_maximum_relevant(job: Job) -> bool:
     if not job.max_attempts or job.max_attempts >= MAX_ATTEMPTS:
         return False
     if job.spent >= job.max_attempts:
-        return True
+        return True  # It has used all of its attempts.
     if job.at_most_once:
         # Such a job is retried only if it asks for that, with ``retry_on`` or ``RetryAfter``.
         return job.spent > 0 and job.terminal_at is None
+    # A job that is dead-lettered with attempts left will not use them.
     return job.state != JobState.DEAD_LETTERED

@@ -169,6 +169,7 @@ class JobAdmin(RowActionsAdmin):
         allowed = (
             action for action in _BULK_ACTIONS if self.has_action_permission(request, action)
         )
+        # Django gets no function to call, because ``changelist_view`` runs the actions itself.
         return {action.name: (None, action.name, f"{action.plural}…") for action in allowed}
 
     def changelist_view(
@@ -212,6 +213,7 @@ class JobAdmin(RowActionsAdmin):
     ) -> HttpResponse:
         problem = _("choose an action")
         if action is not None:
+            # Read this before the jobs, so that it covers no action whose effect the user misses.
             newest_log_id = newest_audit_log_id()
             now = monitor.database_clock()
             try:

@@ -87,10 +87,16 @@ def restore_masked_arguments(submitted: object, row: Schedule) -> object:
 
 
 def _restore(submitted: object, shown: Any, stored: Any) -> object:
-    """Restore what the form could not show of one value: its secrets, and types such as times."""
+    """Restore what the form could not show of one value: its secrets, and types such as times.
+
+    An unchanged value with either of these is replaced by the ``stored`` one. In a dict or a list,
+    each item is compared with its own earlier versions, which are ``None`` for a new item. Any
+    other value stays as submitted, unless it has a mask, which then stands for no known secret.
+    """
     has_mask = MASK in repr(submitted)
     if submitted == shown and (has_mask or isinstance(stored, SHOWN_AS_TEXT)):
         return stored
+    # Items can be traced by their keys only if the form has shown these as they are stored.
     if isinstance(submitted, dict) and isinstance(shown, dict) and shown.keys() == stored.keys():
         return {
             name: _restore(item, shown.get(name), stored.get(name))

@@ -15,6 +15,10 @@ ignore it.
 
 A manual edit can change a job without taking it off its shelf, or a limit without announcing that.
 So each pump *refreshes* its knowledge of a queue now and then.
+
+A claim calls ``prepare`` first, and then ``begin_search`` and ``end_search`` for each level that it
+searches. ``shelve_blocked_jobs`` acts on what those searches have found. A *scan* reads a level's
+jobs over several claims, and a subqueue is *forgotten* if the pump has dropped it to save memory.
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -41,7 +45,10 @@ class QueueSearch:
         self._queue = queue
         self._memory = memory
         self._survey = survey
+        #: The highest shelf in use, or ``None`` if no job is shelved. It is ``PARKED_SHELF`` if the
+        #: only shelved jobs are those that wait for the end of their type's pause.
         self._last_shelf = survey.last_shelves[queue]
+        #: Whether so few keys block jobs that this claim measures all of them.
         self._measures_all = False
         #: The levels whose unshelved jobs are mostly blocked, and how many such jobs were read.
         self._blocked_counts: dict[Level, int] = {}
@@ -52,6 +59,8 @@ class QueueSearch:
         """Learn of shelved jobs and changed limits. Return all levels that may have due jobs."""
         memory = self._memory
         levels = {level.priority: level for level in due_levels}
+        # Without shelves, the survey has seen all due jobs. So forget the levels in which it has
+        # found no keyed one.
         if self._last_shelf is None:
             for priority in list(memory.levels):
                 if not (priority in levels and levels[priority].keyed_until):
@@ -71,8 +80,9 @@ class QueueSearch:
         """Read a level, and return its search, or ``None`` if none of its keyed jobs can start."""
         claim = self._claim
         memory = self._level_cache(level.priority)
-        is_unchanged = level.keyed_until is None and not claim.request.awaiting_rekeying
-        if is_unchanged and self._is_still_blocked(memory):
+        has_only_shelved = level.keyed_until is None
+        may_skip_search = has_only_shelved and not claim.request.awaiting_rekeying
+        if may_skip_search and self._is_still_blocked(memory):
             return None
         reader = LevelReader(claim, level, memory.discovery, self._survey)
         reader.read()
@@ -89,7 +99,12 @@ class QueueSearch:
         )
 
     def _is_still_blocked(self, memory: LevelCache) -> bool:
-        """Tell cheaply that a level's shelved jobs can neither start nor reserve a slot."""
+        """Tell cheaply that a level's shelved jobs can neither start nor reserve a slot.
+
+        This measures only the blocking keys, and reads no jobs. False means that the level needs a
+        search. That is so if the pump has more of it to read, if a subqueue may be ready, or if a
+        subqueue *contends* for a slot, which means that it may have to reserve one.
+        """
         backlog = memory.backlog
         discovery = memory.discovery
         ledger = self._claim.ledger
@@ -102,6 +117,7 @@ class QueueSearch:
         ledger.load_capacities(keys)
         for key in keys:
             capacity = ledger.capacities[key]
+            # If another queue keeps the key full, this one may have to contend for it.
             if capacity.free or capacity.is_used_by_other_queue(self._queue):
                 return False
             backlog.openings.record_capacity(key, capacity)
@@ -114,6 +130,8 @@ class QueueSearch:
         heads = search.memory.backlog.heads
         self._memory.shelved_jobs_read += reader.shelved_count
         self.has_more_to_read |= search.has_run_out and reader.has_more_to_read
+        # These subqueues have unshelved jobs, but have started none. One that the pump does not
+        # remember has no head, and counts as blocked.
         unserved = map(heads.get, reader.unshelved - search.served)
         blocked = sum(head is None or head.blocked_by is not None for head in unserved)
         # Shelving pays if a large level has nothing to start, or if most subqueues are blocked.
@@ -131,16 +149,19 @@ class QueueSearch:
         counts = self._blocked_counts
         has_shelves = self._last_shelf not in {None, PARKED_SHELF}
         are_many = sum(counts.values()) >= tuning.small_page
+        # A few blocked jobs are cheap to read, and so are no reason for a queue's first shelf.
         if not (counts and (has_shelves or are_many or self._is_floor_held_down())):
             return False
         allowance = self._claim.request.housekeeping
         if allowance is Housekeeping.NONE:
-            return True
+            return True  # The pump is resting, so leave the work to a later claim.
+        # The levels share one batch, so this is the number of jobs per level.
         count = max(tuning.page // len(counts), 1)
         if has_leased or allowance is Housekeeping.BRIEF:
             # Each claim reads a level until its last job is shelved, so finish small ones at once.
             count = min(count, max(tuning.brief_page // len(counts), tuning.small_page))
         shelved = self._claim.tables.shelve(dict.fromkeys(counts, count))
+        # A batch counts as full if it has that many jobs, or at least a small page.
         has_more = shelved >= min(count, tuning.small_page)
         # After a full batch, a job that can start may be among those still unread. So claim again
         # at once, unless that would delay the jobs that a busy pump has just leased.
@@ -164,7 +185,8 @@ class QueueSearch:
         levels = self._memory.levels
         return levels.get(priority) or levels.setdefault(priority, LevelCache())
 
-    def _add(self, firsts: Mapping[Subqueue, JobPosition]) -> None:
+    def _add_subqueues(self, firsts: Mapping[Subqueue, JobPosition]) -> None:
+        """Remember these subqueues, each with the position of its first job, in their levels."""
         by_priority: dict[int, dict[Subqueue, JobPosition]] = {}
         for subqueue, first in firsts.items():
             by_priority.setdefault(subqueue.priority, {})[subqueue] = first
@@ -195,10 +217,13 @@ class QueueSearch:
             return
         memory.refreshed_at = claim.now
         memory.shelved_jobs_read = 0
+        # The scans below cover all existing shelves, so only later ones are still to be read.
         memory.shelves_read_until = ShelfPosition((self._last_shelf or PARKED_SHELF) + 1)
         # This pattern matches every key.
         self._recheck_keys(["*"])
         if self._last_shelf is not None:
+            # Nothing notices when a shelved job becomes due, so unshelve those that are not due
+            # yet. Parked jobs are postponed on purpose, and stay.
             claim.tables.unshelve_early_jobs(self._queue, from_shelf=PARKED_SHELF + 1)
             for priority in {*claim.tables.list_keyed_priorities(self._queue), *memory.levels}:
                 self._level_cache(priority).discovery.begin_scan(
@@ -206,6 +231,7 @@ class QueueSearch:
                 )
 
     def _read_new_shelves(self) -> None:
+        """Read the next page of the shelves that this pump has not read yet, if there are any."""
         claim = self._claim
         memory = self._memory
         after = memory.shelves_read_until
@@ -213,7 +239,7 @@ class QueueSearch:
         if self._last_shelf is None or self._last_shelf < after.shelf:
             return
         page = claim.tables.read_shelves(self._queue, after=after, size=size)
-        self._add(page.firsts)
+        self._add_subqueues(page.firsts)
         memory.shelved_jobs_read += page.size
         if page.has_early_jobs:
             # Another pump's clock was ahead of this claim's.
@@ -229,39 +255,50 @@ class QueueSearch:
     # Limits
 
     def _notice_changed_limits(self) -> None:
-        """Measure all blocking keys if they are few, and otherwise those that were changed."""
+        """Decide which blocking keys the search must measure, because a limit may have changed.
+
+        If the keys are few, it measures all of them. Otherwise this asks the store which limits
+        have changed. It also asks if the pump has *lost* keys, which means that it has forgotten
+        some subqueues together with the keys that block them, and so cannot measure those keys.
+        """
         claim = self._claim
         memory = self._memory
         backlogs = [level.backlog for level in memory.levels.values()]
         forgotten = [each.forgotten for each in backlogs if each.forgotten]
-        # The pump no longer knows which keys block some of these forgotten subqueues.
-        lost = [each for each in forgotten if each.has_lost_keys]
+        with_lost_keys = [each for each in forgotten if each.has_lost_keys]
         few = claim.tuning.keys_always_measured
         self._measures_all = all(len(each.blocked) <= few for each in backlogs) and (
             len({key for each in backlogs for key in each.blocked}) <= few
         )
-        freed = self._notice_freed_slots(has_lost_keys=bool(lost))
-        if self._measures_all and not lost:
+        freed = self._notice_freed_slots(has_lost_keys=bool(with_lost_keys))
+        if self._measures_all and not with_lost_keys:
             return
         changed, memory.last_limit_change = claim.tables.read_limit_changes(
             after=memory.last_limit_change
         )
         changed = {*changed, *freed}
         if claim.request.declared.limits.kept:
+            # This claim may have measured a kept limit before its slots were found to be free.
             claim.ledger.forget_slot_keys(filter(parse_slot_key, changed))
         self._recheck_keys(changed)
-        if changed and lost:
-            for each in lost:
+        if changed and with_lost_keys:
+            # Any of the changed keys may be a lost one, so have a scan find the forgotten jobs.
+            for each in with_lost_keys:
                 each.look_again_by(claim.now)
             # The scan may take a while, but an index finds the jobs that have only this key.
             for key in sorted(changed)[: claim.tuning.small_page]:
-                self._add(claim.tables.find_subqueues(self._queue, key, limit=claim.request.size))
+                self._add_subqueues(
+                    claim.tables.find_subqueues(self._queue, key, limit=claim.request.size)
+                )
 
     def _notice_freed_slots(self, *, has_lost_keys: bool) -> Collection[str]:
         """Return the keys of kept limits in which the store has found freed slots.
 
         Under a kept limit, a job is the *holder* of a slot until it has finished, and a *sleeper*
-        while it is not running. If sleepers fill only a few keys, the search measures them all.
+        while it is not running. A *slot key* is the key under which the holders are counted.
+
+        If sleepers fill only a few keys, the search measures them all. If they fill many, or if the
+        pump has lost keys, each claim has the store look for holders that have ended.
         """
         claim = self._claim
         memory = self._memory

@@ -22,10 +22,10 @@ OBJECT_TAG: Final = '{"$object":{"class":'
 #: A payload with typed values has this key, because encryption may hide their tags.
 TYPED_PAYLOAD_KEY: Final = "$typed"
 TYPED_PAYLOAD_END: Final = f',"{TYPED_PAYLOAD_KEY}":true}}'
-#: In the stored format, this is added to the version of a payload or a checkpoint with typed
-#: values.
+#: This is added to the stored version of a payload or a checkpoint with typed values. A release
+#: that cannot read such values then sees a version that is too new, and leaves the job to others.
 _TYPED_OFFSET: Final = 1_000_000_000
-#: A larger number is a version of its own, such as a Unix time.
+#: Larger versions, such as Unix times, get no offset, and are stored and read as they are.
 _MAX_TYPED_VERSION: Final = 100_000_000
 
 
@@ -134,6 +134,7 @@ class NewJob(Struct, frozen=True, kw_only=True):
     batch_items: int | None = None
 
     def __post_init__(self) -> None:
+        # Claims treat a job without a limit key as plain, and would ignore its share.
         if self.share and self.limit_key is None:
             force_setattr(self, "limit_key", NO_LIMIT_KEY)
 

@@ -52,16 +52,29 @@ SECOND_TRIAL: Final = TrialLimits(at_once=4, processes=4)
 
 
 def choose_trial_limits(job: LeasedJob, *, is_async: bool, suspects: int) -> TrialLimits:
-    """Return the limits for a job that is one of so many ``suspects`` with as many losses."""
+    """Return the limits for a job's trial. ``suspects`` wait here with the same number of losses.
+
+    ======  ============================  ============================
+    Losses  Synchronous job               Async job
+    ======  ============================  ============================
+    1       ``FIRST_TRIAL``               no trial yet
+    2       ``SECOND_TRIAL``              ``FIRST_TRIAL``
+    3       alone, in the pump's process  alone, in its own process
+    4       alone, in its own process     alone, in its own process
+    5       alone, in its own process     alone, in the pump's process
+    more    alone, in its own process     alone, in its own process
+    ======  ============================  ============================
+    """
     must_run_alone = job.lost >= LOSSES_BEFORE_RUNNING_ALONE
-    # There are too many suspects to try one by one, so an eighth of them run at a time.
+    # If the suspects are too many to try as in the table, an eighth of them run at a time.
     if suspects > MAX_SUSPECTS_TRIED_SINGLY and (is_async or must_run_alone):
         return TrialLimits(at_once=suspects // _GROUPS_PER_CROWD, processes=0)
     if not must_run_alone:
         return FIRST_TRIAL if is_async or job.lost == 1 else SECOND_TRIAL
     # The extra process itself may be what exceeds the memory limit, so one trial goes without.
     without_process_after = MAX_LOSSES_ALONE - 1 if is_async else LOSSES_BEFORE_RUNNING_ALONE
-    return TrialLimits(at_once=1, processes=int(job.lost != without_process_after))
+    gets_process = job.lost != without_process_after
+    return TrialLimits(at_once=1, processes=int(gets_process))
 
 
 class TrialStage(StrEnum):

@@ -153,7 +153,11 @@ def _take_tokens(
     by_operator: bool,
     now: datetime,
 ) -> tuple[Clearance, RateBucket | None]:
-    """Return when the job may use its tokens, and the bucket if it has changed."""
+    """Return when the job may use its tokens, and the bucket if it has changed.
+
+    The ``stored`` bucket may have been written under another rate, so it is first adapted to
+    ``rate``. That may have to be saved even if no tokens are taken.
+    """
     adapted, must_save = buckets.adapt_bucket_to_rate(
         rate, stored, now=now, by_operator=by_operator
     )
@@ -162,6 +166,7 @@ def _take_tokens(
     charged = apply_expense(request, stored, chosen=chosen, now=now)
     if charged is None:  # The amount is zero.
         return _clear_when_repaid(rate, adapted, now=now), adapted if must_save else None
+    # Running jobs could keep the bucket in debt forever, so new jobs get a turn to start anyway.
     charged = buckets.keep_turn_of_starts(rate, adapted, charged, now=now)
     return _clear_when_repaid(rate, charged, now=now), charged
 
@@ -174,8 +179,9 @@ def _answer_without_counting(
         return _follow_rate(request.counted, rate, bucket, now=now)
     if not rate.strict:
         return None
-    # An operator has made the budget strict. A window cannot be in debt, so the job waits until its
-    # tokens fit, which is when at most ``others`` are counted. Smaller amounts may overtake it.
+    # An operator has made the rate strict, and a strict rate cannot be in debt. So the job waits
+    # until its tokens fit, which is when at most ``others`` are counted. That is just when a rate
+    # of ``others + 1`` would allow its next start. Smaller amounts may overtake the job.
     others = rate.number - min(request.amount, rate.number)
     fits_at = buckets.next_allowed_start(replace(rate, number=others + 1), bucket, now=now)
     return Clearance(now, rate, fits_at, is_counted=False) if fits_at > now else None
@@ -198,6 +204,7 @@ def _wait_for_hold(
 def _permit_call(
     request: CallRequest, rate: Rate, bucket: RateBucket | None, *, now: datetime
 ) -> tuple[Clearance, RateBucket | None]:
+    """Ask for one permit, as the start of a job does. Return the answer, and any changed bucket."""
     application = PermitApplication(
         request.lease_id,
         (StrictRate(request.key, rate),),
@@ -222,7 +229,11 @@ def _permit_call(
 def _follow_rate(
     counted: Clearance, rate: Rate, bucket: RateBucket | None, *, now: datetime
 ) -> Clearance:
-    """Return when ``rate`` repays the tokens that a job is still waiting for."""
+    """Return when ``rate`` repays the tokens that a job is still waiting for.
+
+    The rate may have changed since they were ``counted``. So the rest of the wait is converted into
+    tokens at the old rate, and back into a time at the current one.
+    """
     owed = buckets.tokens_repaid_in(counted.rate, max(counted.ready_at - now, timedelta(0)))
     ready_at = now + buckets.time_to_repay(rate, owed)
     if not rate.strict:

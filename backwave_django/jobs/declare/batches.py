@@ -94,6 +94,7 @@ def _may_be_list(parameter: inspect.Parameter) -> bool:
     kind = get_origin(annotation) or annotation
     if kind in {inspect.Parameter.empty, Any} or not inspect.isclass(kind):
         return True
+    # A class of ``typing``, such as ``Union``, is unclear too. A base, such as ``Sequence``, fits.
     return kind.__module__ == "typing" or issubclass(list, kind)
 
 

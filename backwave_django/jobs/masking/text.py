@@ -130,11 +130,15 @@ def replace_findings(text: str, findings: Iterable[Finding]) -> str:
 
 
 def find_secrets(text: str, depth: int = 0) -> list[Finding]:
-    """Return the secrets in ``text``, in no particular order. They may overlap."""
+    """Return the secrets in ``text``, in no particular order. They may overlap.
+
+    ``depth`` counts the layers of escapes that were decoded to get ``text``.
+    """
     if depth > _MAX_ESCAPE_DEPTH:
         return [Finding("…", 0, len(text), ())]
     if not _SEPARATOR_PATTERN.search(text):
         return []
+    # A percent sign or a backslash may be an escape that hides a secret name.
     may_have_names = "%" in text or "\\" in text or may_contain_secret_name(text)
     findings = list(_find_named_values(text, depth)) if may_have_names else []
     for start, end in find_url_credentials(text):
@@ -147,6 +151,7 @@ def find_secrets(text: str, depth: int = 0) -> list[Finding]:
 
 
 def _find_named_values(text: str, depth: int) -> Iterator[Finding]:
+    """Yield the values of secret names, and any percent-encoded value that has a secret inside."""
     position = 0
     while match := _NAME_PATTERN.search(text, position):
         position = match.end()
@@ -178,21 +183,34 @@ def _read_value(text: str, name: str, name_match: re.Match[str]) -> Finding:
     if quoted := _match(_QUOTED_PATTERN, text, start):
         # Skip the opening quote, and the ``b`` of a bytes literal.
         content_start = start + (2 if quoted[0] == "b" else 1)
-        content = text[content_start : start + len(quoted)].removesuffix(text[content_start - 1])
+        quote = text[content_start - 1]
+        # A string that was cut off has no closing quote.
+        content = text[content_start : start + len(quoted)].removesuffix(quote)
         return Finding(name, content_start, content_start + len(content), (_unescape(content),))
-    end = _find_end_of_container(text, start)
     if name_match["parameter"] is None:
-        end = end or start + len(_match(_SCALAR_PATTERN, text, start))
-        # This is the unquoted value of a dictionary's key or of a pair. Its mask gets the quotes of
-        # the name, so that JSON stays valid.
-        strings = (
-            _unescape(item.strip("\"'")) for item in _QUOTED_PATTERN.findall(text[start:end])
-        )
-        quote = (name_match["key"] or name_match["pair"])[0]
-        return Finding(name, start, end, (text[start:end], *strings), f"{quote}{MASK}{quote}")
-    # A password may contain brackets by chance, so it can go on after them.
-    end = max(end, start + len(_match(_ODBC_BRACES_PATTERN, text, start)))
-    if end == start or text[end : end + 1].strip():
+        return _read_unquoted_item(text, name, name_match)
+    return _read_unquoted_parameter(text, name, name_match)
+
+
+def _read_unquoted_item(text: str, name: str, name_match: re.Match[str]) -> Finding:
+    """Return the value of a key or a pair, as in ``{"pin": 1234}`` or ``("token", ["a", "b"])``."""
+    start = name_match.end()
+    end = _find_end_of_container(text, start) or start + len(_match(_SCALAR_PATTERN, text, start))
+    # Each string inside a container counts as a secret of its own.
+    strings = (_unescape(item.strip("\"'")) for item in _QUOTED_PATTERN.findall(text[start:end]))
+    # The mask gets the quotes of the name, so that JSON stays valid.
+    quote = (name_match["key"] or name_match["pair"])[0]
+    return Finding(name, start, end, (text[start:end], *strings), f"{quote}{MASK}{quote}")
+
+
+def _read_unquoted_parameter(text: str, name: str, name_match: re.Match[str]) -> Finding:
+    """Return the value after ``name=``, as in ``password=abc`` or ``PWD={a;b}``."""
+    start = name_match.end()
+    odbc_end = start + len(_match(_ODBC_BRACES_PATTERN, text, start))
+    end = max(_find_end_of_container(text, start), odbc_end)
+    has_brackets = end > start
+    # A password may contain brackets by chance, so it goes on after them, unless a space follows.
+    if not has_brackets or text[end : end + 1].strip():
         end += len(_match(_choose_value_pattern(text, name_match), text, end))
     value = text[start:end].strip()
     return Finding(name, start, end, (value, unquote_plus(value)))

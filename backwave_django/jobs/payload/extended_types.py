@@ -13,6 +13,9 @@ JSON parsers keep the last of two equal keys, so releases that know no notes sti
 
 A *typed value* is a dataclass, an enum member or a Pydantic or msgspec model. It is stored as a
 ``StoredObject``, with the name of its class.
+
+All ``write_`` functions take the same arguments: the value, how deeply it is nested, and how many
+bytes the size limit has left. Most need only the value.
 """
 
 import base64
@@ -75,7 +78,7 @@ class Secret(str):
 
 
 class IntWithMetadata(int):
-    """An integer that is stored with metadata, its ``note``."""
+    """An integer that is stored with a ``note``, such as the digest of ``ctx.chunks``."""
 
     note: dict[str, Any]
 

@@ -67,7 +67,8 @@ current_remembered_call: Final[ContextVar[str | None]] = ContextVar(
 is_in_atomic_step: Final = ContextVar("backwave_in_atomic_step", default=False)
 #: How many names a warning lists.
 _MAX_NAMES_IN_WARNING: Final = 5
-#: Where a call is made: the ID of its asyncio task or 0, and the lines of its stack from the top.
+#: Where a call is made: the ID of its asyncio task or 0, and then the line numbers of its stack,
+#: the outermost first. So within one function, the site of an earlier line compares as smaller.
 type CallSite = tuple[int, ...]
 
 
@@ -111,12 +112,16 @@ class RememberedCalls:
 
     def __init__(self, checkpoints: AttemptCheckpoints) -> None:
         self._checkpoints = checkpoints
+        #: How many exceptions of each call this attempt has raised, replayed or passed over.
         self._failure_counts: Counter[str] = Counter()
+        #: The exceptions that calls have raised or replayed in this attempt, in that order.
         self._errors_by_key: dict[str, _RaisedStepError] = {}
+        #: How many of them came before the last wait.
         self._errors_before_last_wait = 0
         self._started_names: set[str] = set()
         #: By site, the keys of the exceptions after which no call from another site has begun.
         self._collected_errors_by_site: dict[CallSite, set[str]] = {}
+        #: The site of each call that this attempt has begun, in order.
         self._call_sites: list[CallSite] = []
         #: The class of each signal, such as ``Snooze``, by the name of the call that raised it.
         self._signals_by_call: dict[str, type[AttemptSignal]] = {}
@@ -172,7 +177,8 @@ class RememberedCalls:
                 "class, or requeue the job from that step"
             ) from decode_error
         waiting = self._checkpoints.saved.rows.get(WAITING_CHECKPOINT)
-        # Warn only until the job has reached a later wait, and not again after each one.
+        # ``lost_names`` are the parts of the exception that were not saved. Warn of them only until
+        # the job has reached a later wait, and not again after each one.
         if lost_names and (waiting is None or call.saved.run >= waiting.run):
             warn(
                 "step %r raised a copy of its %s, which lacks %s: read that inside the call",
@@ -339,11 +345,18 @@ class RememberedCalls:
     def clear_errors_for_retry(self, error: BaseException) -> None:
         """Erase saved exceptions of remembered calls, so that a retry makes those calls again.
 
-        This applies to exceptions that caused ``error``, or that the job has not handled.
+        Three kinds of exceptions are erased:
+
+        - the *fatal* ones, which are ``error`` itself and its causes;
+        - the *trailing* ones, after which the job has saved no step or position;
+        - those that a loop has only collected, while it went on with its next items.
+
+        The job has handled all others, so a retry replays them, and takes the same branches.
         """
-        # The fatal exceptions are those that the attempt fails with. They are always erased.
         fatal_keys = {key for key in _iter_saved_error_keys(error) if key in self._errors_by_key}
-        if not fatal_keys and error.__context__ is not None:  # It was raised without ``from``.
+        # The job may have raised ``error`` in an ``except`` block, without ``from``. The exception
+        # that it had caught is then fatal too, but only if nothing was saved in between.
+        if not fatal_keys and error.__context__ is not None:
             fatal_keys = self._checkpoints.trailing_error_keys.intersection(
                 _iter_saved_error_keys(error.__context__)
             )
@@ -390,37 +403,42 @@ class RememberedCalls:
             *self._collected_errors_by_site.values()
         )
         last_position_run = max(position_runs, default=0)
-        # An exception is unhandled if only a loop has gone on after it, and no position has been
-        # saved since. If an earlier attempt saved it, it must also be newer than all saved
-        # positions, and than all steps that this replay has not reached.
-        return {
-            key
-            for key in keys.intersection(only_collected)
-            if self._errors_by_key[key].positions_saved == self._checkpoints.positions_saved
-            if key not in saved
-            or (saved[key].id > last_unreached_id and saved[key].run > last_position_run)
-        }
+        unhandled = set()
+        for key in keys.intersection(only_collected):
+            if self._errors_by_key[key].positions_saved != self._checkpoints.positions_saved:
+                continue  # This attempt has handled it, by saving a position after it.
+            # If an earlier attempt saved the exception, it may have gone on to a step or a position
+            # that this replay has not reached. So the exception must be newer than all of those.
+            if key not in saved or (
+                saved[key].id > last_unreached_id and saved[key].run > last_position_run
+            ):
+                unhandled.add(key)
+        return unhandled
 
     def _find_errors_loop_continued_past(self) -> set[str]:
         """Return the keys of saved exceptions after which a loop went on to its next iteration.
 
+        This finds the loops that make calls from several sites, such as "fetch" and "store". The
+        "store" of a later item does not handle a failed "fetch", although it is another site.
         Exceptions are left out if the job has made a remembered call after that loop.
         """
         sites = self._call_sites
         last_index_by_site = {site: index for index, site in enumerate(sites)}
         last_site_first_index = sites.index(sites[-1]) if sites else 0
-        return {
-            key
-            for key, raised in self._errors_by_key.items()
-            # The slice has the call that followed the exception, if there was one.
-            for next_site in sites[raised.calls_started : raised.calls_started + 1]
-            # That call, the failed one and the last one were all made in the same asyncio task.
-            if next_site[0] == raised.site[0] == sites[-1][0]
-            # The code jumped back to the same or an earlier line, as a loop does. And the last
-            # call's site was first used no later than the failed site's last use, so it belongs to
-            # that loop too.
-            if next_site <= raised.site and last_site_first_index <= last_index_by_site[raised.site]
-        }
+        keys = set()
+        for key, raised in self._errors_by_key.items():
+            if raised.calls_started >= len(sites):
+                continue  # No call has followed the exception.
+            next_site = sites[raised.calls_started]
+            is_same_task = next_site[0] == raised.site[0] == sites[-1][0]
+            # The next call came from the same line or an earlier one, as it does in a loop.
+            has_jumped_back = next_site <= raised.site
+            # The attempt's last call is in that loop too, if its site was first used no later than
+            # the failed site was last used.
+            has_ended_in_loop = last_site_first_index <= last_index_by_site[raised.site]
+            if is_same_task and has_jumped_back and has_ended_in_loop:
+                keys.add(key)
+        return keys
 
     def _warn_about_risky_retry(
         self, forgotten: Sequence[StoredCheckpoint], *, kept: set[str]
@@ -428,7 +446,8 @@ class RememberedCalls:
         """Warn if a retry will behave in a surprising way.
 
         That is the case if it repeats a step although a later step is saved, or skips a failed
-        step.
+        step. ``forgotten`` are the rows of the erased exceptions, and ``kept`` the keys of recent
+        ones that stay. A step that has succeeded since its exception gets no warning.
         """
         rows = self._checkpoints.store.read() if forgotten or kept else ()
         result_ids = {row.name: row.id for row in rows if _is_step_result(row)}
@@ -453,6 +472,7 @@ class RememberedCalls:
             )
 
     def _save_step_error(self, call: RememberedCall, error: Exception) -> None:
+        """Queue a call's exception for the next save. Warn if a replay could not rebuild it."""
         self._failure_counts[call.name] += 1
         key = ReplayMarker.RAISED.key(call.name, self._failure_counts[call.name])
         encoded = encode_exception(error, mask_secrets=self._checkpoints.mask_secrets)
@@ -470,6 +490,7 @@ class RememberedCalls:
     def _track_step_error(
         self, call: RememberedCall, key: str, error: Exception, *, is_before_wait: bool
     ) -> None:
+        """Note a raised or replayed exception, for ``clear_errors_for_retry`` to decide on."""
         self._checkpoints.release_step_name(call.name)
         calls_started = len(self._call_sites)
         positions_saved = self._checkpoints.positions_saved
@@ -477,7 +498,8 @@ class RememberedCalls:
             call.name, call.site, calls_started, positions_saved, call.errors_before, is_before_wait
         )
         self._collected_errors_by_site.setdefault(call.site[1:], set()).add(key)
-        # An exception passes through several calls if they are nested.
+        # The exception carries its key, so that we know it if the attempt fails with it. It gets
+        # several keys if it passes through nested calls.
         vars(error)[SAVED_KEYS_ATTRIBUTE] = frozenset(
             {key, *vars(error).get(SAVED_KEYS_ATTRIBUTE, ())}
         )

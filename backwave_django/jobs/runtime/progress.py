@@ -48,7 +48,9 @@ class AttemptProgress:
         self.message_for_loops = "" if follows_failure else self._earlier.message
         self._send = send
         self._wire_name = wire_name
+        #: The ``done``, ``total`` and message of this attempt's last report, before any rounding.
         self._last: tuple[float, float | None, str] = (0, None, "")
+        #: Whether a report of this attempt has had a count, and not only a message or data.
         self._has_counted = False
         #: The last report as it is stored, without the secrets in its message.
         self.stored: Progress | None = None
@@ -100,7 +102,12 @@ class AttemptProgress:
             self.report(None, None, "", None)  # This sends the last report again.
 
     def restore(self, count: tuple[int, int | None, str] | None, stored_data: str | None) -> None:
-        """Report the progress of an earlier attempt again, unless this one has counted further."""
+        """Report the progress of an earlier attempt again, unless this one has counted further.
+
+        A replay calls this at each wait that the job has reached before, with the count and the
+        data that it had there. The replay may have skipped the code that reported them. Even an
+        attempt that has counted further gets the data, if it has none of its own.
+        """
         done, total, message = count or (0, None, "")
         own = self.stored if self._has_counted else None
         is_further = own and own.total == total and own.done > done
@@ -108,7 +115,7 @@ class AttemptProgress:
             self.report(done, total, message, None)
         if stored_data and not (is_further and self.stored_data):
             self.stored_data = stored_data
-            self.report(None, None, "", None)
+            self.report(None, None, "", None)  # This sends the last report with that data.
 
     def _to_integers(self, done: float, total: float | None) -> tuple[int, int | None]:
         """Round both down, or return a percentage if the total is not a number of items."""

@@ -101,8 +101,10 @@ class StallDetector:
         """Yield a ``QueueStall`` for each queue that has pumps, but whose jobs wait too long."""
         candidates = [view for view in self._queues if self._may_be_stalled(view)]
         for view, first_groups in self._due.read_first_groups(candidates):
-            due_by = self._clock - (get_queue_max_wait(view.name) or DEFAULT_STALL_THRESHOLD)
+            due_by = self._clock - _get_max_wait(view)
             job_groups = list(self._due.iter_all_groups(view, first_groups, due_by=due_by))
+            # The specific causes come first, because the last check takes any full limit for an
+            # explanation, even if hung or stuck jobs fill it.
             stall = (
                 self._find_stall_from_hung_jobs(view, job_groups)
                 or self._find_stall_from_stuck_key(view, job_groups)
@@ -112,10 +114,11 @@ class StallDetector:
                 yield stall
 
     def _may_be_stalled(self, view: QueueView) -> bool:
+        """Rule most queues out by their counts alone, so that their jobs need not be read."""
         oldest = view.counts.oldest_due
         if oldest is None or not view.pumps or view.is_blocked_from_starting:
             return False
-        max_wait = get_queue_max_wait(view.name) or DEFAULT_STALL_THRESHOLD
+        max_wait = _get_max_wait(view)
         worth_checking_after = min(max_wait, DEFAULT_STALL_THRESHOLD)
         # The jobs that were not counted may be older.
         return self._clock - oldest > worth_checking_after or view.counts.due.more
@@ -134,7 +137,7 @@ class StallDetector:
         hung_counts = Counter(job.pump_id for job in hung_on_pumps)
         has_no_slot = all(hung_counts[pump] >= size for pump, size in slots_by_pump.items())
         hung_in_queue = [job for job in self.hung_jobs if job.queue == view.name]
-        max_wait = get_queue_max_wait(view.name) or DEFAULT_STALL_THRESHOLD
+        max_wait = _get_max_wait(view)
         for group, limits, blockers in job_groups:
             # A hold or a rate, for example, would block these jobs even if the hung ones ended.
             is_blocked_anyway = any(not blocker.is_busy for blocker in blockers)
@@ -158,7 +161,7 @@ class StallDetector:
         self, view: QueueView, job_groups: Sequence[GroupWithLimits]
     ) -> QueueStall | None:
         """Return the queue's stall if its jobs wait for the slots of stuck holders, or ``None``."""
-        max_wait = get_queue_max_wait(view.name) or DEFAULT_STALL_THRESHOLD
+        max_wait = _get_max_wait(view)
         waits = {
             limit.key: self._wait_duration(each.group)
             for each in job_groups
@@ -177,12 +180,17 @@ class StallDetector:
     ) -> QueueStall | None:
         """Return the queue's stall if its due jobs have waited too long, or ``None``.
 
-        A wait that a limit explains is not a stall.
+        A wait that a limit explains is not a stall, and nor is one just after a pause. Otherwise
+        the first of these that applies is the cause:
+
+        - ``BACKLOG``: the queue has run jobs lately, or the wait is too short to call it idle.
+        - ``STARVED``: its pumps have no free slot, or are busy with a queue that comes first.
+        - ``UNCLAIMED``: its pumps do call the database. If none does, nothing is reported here.
         """
         slots_by_pump = {pump_view.pump.pk: pump_view.pump.pool_size for pump_view in view.pumps}
         holders = [job for job in self.running_jobs if job.pump_id in slots_by_pump]
         is_full = len(holders) >= sum(slots_by_pump.values())
-        max_wait = get_queue_max_wait(view.name) or DEFAULT_STALL_THRESHOLD
+        max_wait = _get_max_wait(view)
         idle_after = max(max_wait, DEFAULT_STALL_THRESHOLD)
         is_idle = not self._has_run_jobs_recently(view, within=idle_after)
         unexplained_waits = (
@@ -196,7 +204,6 @@ class StallDetector:
         waited = max(unexplained_waits, default=timedelta(0))
         if waited <= max_wait or self._was_queue_recently_blocked(view, within=max_wait):
             return None
-        # The wait is only a backlog if it is still short, or if the queue does run jobs.
         if waited <= idle_after or not is_idle:
             return QueueStall(view, StallCause.BACKLOG, waited, holders)
         if is_full or self._is_higher_priority_queue_busy(view):
@@ -218,6 +225,7 @@ class StallDetector:
             self._was_key_recently_held_or_changed(limit, within=max_wait) for limit in key_limits
         ):
             return True
+        # Queues can share a key, so its limit is unused only if no active queue has the key either.
         is_unused = is_idle and not any(
             limit.key in self._limit_keys_of_active_queues for limit in key_limits
         )
@@ -283,9 +291,13 @@ class StallDetector:
         )
 
     def _has_run_jobs_recently(self, view: QueueView, *, within: timedelta) -> bool:
-        """Return whether the queue ran a job recently, or its pumps are too new to tell."""
+        """Return whether the queue ran a job recently, or its pumps are too new to tell.
+
+        A job that is running now counts, and so does an attempt that ended ``within`` that time.
+        """
         since = self._clock - within
-        # One long job does not count as progress if it keeps the other slots of its pump idle.
+        # A pump that is about to exit leaves its free slots idle until its last job ends. So a long
+        # job there is no progress, and counts only if it has started recently.
         pumps_with_idle_slots = {
             pump_id
             for pump_id, pump_view in self._pumps.items()
@@ -345,6 +357,11 @@ class StallDetector:
         )
         changes = rows.values_list("target_kind", "target").annotate(last=Max("at")).order_by()
         return {(kind, target): changed_at for kind, target, changed_at in changes}
+
+
+def _get_max_wait(view: QueueView) -> timedelta:
+    """Return how long the due jobs of a queue may wait before that counts as too long."""
+    return get_queue_max_wait(view.name) or DEFAULT_STALL_THRESHOLD
 
 
 def _is_concurrency_limit_reached(limit: LimitView | None, running: int) -> bool:

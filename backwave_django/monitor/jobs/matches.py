@@ -81,9 +81,11 @@ def _tab_name_expression(matches: Q, tab: Case | F) -> Case | F:
 
 
 def _in_index_order(rows: QuerySet[Any], segment: Segment) -> QuerySet[Any]:
+    """Return a segment's rows in an order that the database can read without sorting them."""
     order = segment.order_by_columns(backwards=False)
-    # MySQL sorts if the order names columns that a filter keeps constant, so ``order_by_index``
-    # drops them there. Filters may keep any column constant, except the time at which a job ended.
+    # MySQL sorts if the order names a column that a filter keeps constant, and the list's filters
+    # may do that to any column but ``terminal_at``. So all other segments are declared constant in
+    # every column, for which ``order_by_index`` leaves the order out on MySQL.
     constant = 0 if "terminal_at" in segment.columns else len(order)
     return order_by_index(rows.filter(segment.condition), order, constant=constant)
 
@@ -111,6 +113,11 @@ def _count_rows_by_tab(querysets: Sequence[QuerySet[Any]]) -> list[Counter[str]]
 def _sum_counts_by_tab(
     counts_by_state: Mapping[JobState, Sequence[Counter[str]]],
 ) -> dict[str, CappedCount]:
+    """Add up the counts of each state's segments, and return the total of each tab.
+
+    A total is only a minimum if one of its segments had more jobs than were tested.
+    """
+
     def add_up(state: JobState, *tabs: str) -> CappedCount:
         number = sum(counts[tab] for counts in counts_by_state[state] for tab in tabs)
         is_truncated = any(

@@ -212,7 +212,8 @@ def _fetch_attempt_histories(
         lambda: AttemptHistory.empty(span, clock)
     )
     since = AttemptHistory.empty(span, clock).total.at
-    # Just before the end, because the period that begins there is another one.
+    # The SQL counts a row's age in whole steps back from ``now``. So pass the last second of the
+    # newest period, which gives all rows of that period the age 0.
     now = since + span.steps * span.step - timedelta(seconds=1)
     parameters = {
         "since": since,
@@ -237,6 +238,7 @@ class JobTypeView(NamedTuple):
     @property
     def declared(self) -> JobType[..., Any] | None:
         """The ``JobType`` of this name, or ``None`` if only other processes know it."""
+        # ``find`` may import a module by that name, so only the mail type is loaded on demand.
         return registry.find(self.name) if self.name == MAIL_TYPE else registry.declared(self.name)
 
     @property

@@ -116,7 +116,9 @@ def rekey_jobs(
 ) -> AttemptReleased | None:
     """Store the limit keys that a claimed job lacks. Return its release if it lacked any.
 
-    A job that ``is_under_way`` needs no mark, so it is released only if it lacks a key.
+    ``None`` means that the job may run. A job that ``is_under_way`` needs no mark, so it is
+    released only if it lacks a key. Once its own key is stored, the worker spends up to
+    ``_MAX_SECONDS`` in all on the jobs behind it, which have the same queue, priority and old key.
     """
     job = assignment.job
     config = assignment.config
@@ -146,6 +148,7 @@ def rekey_jobs(
             _take_turn_at_rekeying(store, job, pumps, clock, can_wait=can_wait, deadline=deadline)
     except database_errors() as error:
         logger.warning("job %s: could not store its limit key, retrying: %s", job.job_id, error)
+        # The job may still lack its key, and would be claimed again at once. So pause first.
         assignment.signals.wait(seconds)
     # The pump rests only if it is told how long the rekeying took.
     took = timedelta(seconds=clock.monotonic() - began) if can_wait else None
@@ -204,6 +207,7 @@ def _take_turn_at_rekeying(
         stack.callback(_subqueues_in_progress.discard, subqueue)
         if _rekeying_lock.acquire(timeout=max(deadline - clock.monotonic(), 0)):
             stack.callback(_rekeying_lock.release)
+            # The count includes ``job``, whose key is already stored.
             count = 1 + _rekey_next_queued_jobs(store, job, pumps, clock, deadline=deadline)
             logger.info("put %d stored jobs of queue %s under their limits", count, job.queue)
 
@@ -211,17 +215,21 @@ def _take_turn_at_rekeying(
 def _keep_former_keys(
     key: str, wire_name: str, claimed: LeasedJob, pumps: Sequence[RunningPump]
 ) -> str:
-    """Add those keys of the ``claimed`` job to ``key`` that one of ``pumps`` would put back."""
+    """Return the new ``key``, with the former keys that the code of other ``pumps`` still needs.
+
+    The former keys are those of the ``claimed`` job, which the jobs behind it have too. They keep
+    their marks, and are all left out if the result would be too long to store.
+    """
     keys = job_limit_keys(key)
-    kept = [
+    needed = [
         former
         for former in job_limit_keys(claimed.limit_key)
         if former not in keys and any(pump.may_need_key(wire_name, former) for pump in pumps)
     ]
-    joined = join_keys([*keys, *kept]) if kept else None
+    joined = join_keys([*keys, *needed]) if needed else None
     if joined is None:
         return key
-    former_marks = [former for former in list_marked_keys(claimed.limit_key) if former in kept]
+    former_marks = [former for former in list_marked_keys(claimed.limit_key) if former in needed]
     for marked in (*list_marked_keys(key), *former_marks):
         joined = add_slot_mark(joined, marked)
     return joined if len(joined) <= MAX_LIMIT_KEY_CHARS else key
@@ -300,11 +308,11 @@ def _merge_limit_keys(
 ) -> str | None:
     """Return a job's ``current_key`` joined with ``added_keys``.
 
-    Returns ``None`` if none of them is new, and no mark is missing.
+    ``added_keys`` maps a limit's declared key or pattern to this job's key under it, or to ``None``
+    if it has none. Returns ``None`` if no key is new, and no mark is missing.
     """
-    # Each added key is either one that the job already has, or ``None``, which adds nothing.
-    is_complete = {*added_keys.values()} <= {None, *job_limit_keys(current_key)}
-    if is_complete and not _lacks_mark(wire_name, current_key):
+    new_keys = set(added_keys.values()) - {None, *job_limit_keys(current_key)}
+    if not new_keys and not _lacks_mark(wire_name, current_key):
         return None
     limits = _get_declared_limits(wire_name)
     keys = match_stored_keys_to_limits(limits, current_key) | added_keys
@@ -317,6 +325,7 @@ def _merge_limit_keys(
 
 
 def _compute_key_for_limit(job: LeasedJob | StoredCall, limit: Limit) -> str | None:
+    """Return a job's key under ``limit``. If ``by`` raises, that is the limit's own pattern."""
     if limit.by is None:
         return limit.key
     try:

@@ -88,7 +88,7 @@ class AttemptWatcher:
         """Run the job, and return how it ended, or ``None`` if it is certain not to have begun."""
         with closing(self._evidence):
             if self._assignment.is_pooled and self._has_missed_deadline():
-                # Back in the queue, the job expires like any other.
+                # The job may have waited for the pool. Back in the queue, it expires as usual.
                 job = self._assignment.job
                 return e.AttemptReleased(lease_id=job.lease_id, started_at=self._clock.now())
             if not self._send_job():
@@ -100,7 +100,8 @@ class AttemptWatcher:
             self._stopper.kill_programs()
             if self._event is not None:
                 return self._event
-            # If only the fork server is known to be dead, "began" could still be on its way.
+            # Without an exit code or a closed channel, only the process's parent, the fork server,
+            # is known to be dead. The process itself may then still begin the job.
             is_dead = self._process.exit_code is not None or self._job_channel.closed
             if is_dead and not self._has_begun:
                 ending = self._process.describe_end_with_pid()
@@ -112,6 +113,7 @@ class AttemptWatcher:
 
     def _has_missed_deadline(self) -> bool:
         job = self._assignment.job
+        # A job loses its deadline once it has saved progress.
         deadline = None if job.has_progressed else job.deadline
         return deadline is not None and deadline <= self._clock.now()
 
@@ -144,7 +146,10 @@ class AttemptWatcher:
             self._unannounced_start = None
 
     def _relay_messages(self) -> None:
-        """Relay in both directions, until the process has ended or is free for another job."""
+        """Relay in both directions, until the process has ended or the outcome must be reported.
+
+        During a job's first ``_SHORT_JOB_SECONDS``, and after its end, this only reads messages.
+        """
         seconds = _SHORT_JOB_SECONDS
         while True:
             is_alive = self._process.wait_for_news(seconds=seconds)
@@ -173,7 +178,11 @@ class AttemptWatcher:
             threading.Event().wait(POLL_INTERVAL_SECONDS)
 
     def _build_event_for_ended_process(self) -> e.AttemptEnded:
-        """Return the event for an attempt whose process has ended without sending one."""
+        """Return the event for an attempt whose process has ended without sending one.
+
+        A commit comes first, because the job has then succeeded, however its process has ended. Our
+        own kills come next. The job is blamed only if there is no other explanation.
+        """
         death = ProcessDeath(
             self._assignment,
             self._process,
@@ -197,7 +206,9 @@ class AttemptWatcher:
     def _should_report_before_exit(self) -> bool:
         """Return whether the job has ended, and its outcome must not wait for the process.
 
-        The process may still be sending telemetry. A slow collector must not make a job run again.
+        Normally the outcome waits for the exit, because the process may still be sending telemetry.
+        But a slow collector must not make a job run again, so a shutdown or the approach of the
+        job's timeout ends that wait.
         """
         if self._event is None:
             return False
@@ -214,6 +225,7 @@ class AttemptWatcher:
 
     def _handle_child_messages(self) -> None:
         for message in self._job_channel.receive():
+            # A pooled process may still send late messages about the lease of its previous job.
             if message.get("about", self._lease_id) == self._lease_id:
                 self._evidence.receive(message)
                 self._stopper.receive(message)
@@ -221,6 +233,7 @@ class AttemptWatcher:
                 self._pass_on_to_pump(message)
 
     def _follow_stage(self, message: dict[str, Any]) -> None:
+        """Note how far the attempt has got. After its end, retire a process if necessary."""
         if "began" in message:
             self._note_start()
         elif "waited_until" in message:

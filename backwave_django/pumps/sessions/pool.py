@@ -81,6 +81,9 @@ class SessionPool:
     The connection that came back last is lent first, so spare ones stay idle and are closed. The
     pool therefore keeps one for each attempt that uses the database at the same time, and not one
     for each thread.
+
+    There is no lock. A thread owns a connection once it has removed it from the deque, and that
+    fails if another thread was faster.
     """
 
     def __init__(self, open_session: OpenSession, churn: ChurnWarning) -> None:
@@ -150,6 +153,7 @@ class SessionPool:
         self._close_idle_sessions(before=float("inf"))
 
     def _close_idle_sessions(self, *, before: float) -> None:
+        """Close those that became idle by ``before``, or that others need. Infinity closes all."""
         for session in self._idle_sessions.copy():
             if (session.idle_since or 0.0) <= before or session.is_needed_by_others():
                 with suppress(ValueError):  # An attempt has just taken it.

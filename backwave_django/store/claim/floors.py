@@ -88,7 +88,10 @@ class Floors(Struct):
         return max(own, self.of_lane(Lane(subqueue.queue, subqueue.priority, is_keyed)))
 
     def raise_subqueues(self, floors: Mapping[Subqueue, JobPosition], *, maximum: int) -> None:
-        """Note where keyed subqueues begin, and keep about ``maximum`` of these floors."""
+        """Note where keyed subqueues begin, and keep about ``maximum`` of these floors.
+
+        Beyond that, all earlier ones are dropped. That is safe, and only makes reads begin earlier.
+        """
         if len(self.subqueues) > maximum:
             self.subqueues = {}
         self.subqueues.update(floors)
@@ -145,6 +148,7 @@ class SurveyPace(MeasuredCost):
 def are_reads_slow(session: Session) -> bool:
     """Return whether a pump's surveys suggest that the tables have many dead rows."""
     cost = session.get_state(SurveyPace).cost
+    # The cost is zero until two surveys have been measured.
     return bool(cost) and cost >= session.tuning.slow_survey
 
 

@@ -84,7 +84,10 @@ def _try_count_calls_without_reading(
 ) -> PermitResult | None:
     """Grant permits from the cached bucket, in one round trip instead of five.
 
-    Return ``None`` if that is not possible, as when another pump has changed the bucket since.
+    This guesses that the bucket is still as this pump has left it, and writes the new one only if
+    that is true. It is tried only for a single bucket, and only if the guess held last time.
+
+    Return ``None`` if the caller must lock and read the bucket instead. Nothing is counted then.
     """
     last = session.get_state(_LastCounts)
     (key, *other_keys) = request.bucket_keys
@@ -95,6 +98,8 @@ def _try_count_calls_without_reading(
     # which writes a second bucket.
     if not changed or permits.find_late_admissions(request, result):
         return None
+    # The permits were computed without the database's clock, and allow ``delivery_time`` to reach
+    # their jobs. So the write is also refused if it arrives later than that.
     clock = session.database.try_replace_bucket(
         session, key, old=last.buckets[key], new=changed[key], until=now + request.delivery_time
     )
@@ -105,6 +110,7 @@ def _try_count_calls_without_reading(
 
 
 def _count_calls(session: Session, request: PermitRequest, *, now: datetime) -> PermitResult:
+    """Lock and read the buckets, and grant what they allow. Grant nothing if a key is locked."""
     executor = session.executor
     keys = request.bucket_keys
     with executor.transaction():

@@ -46,7 +46,8 @@ _MARK_JOBS: Final = chunked_statement(
 def may_stand_for(job: NewJob, *, owner: str | None, state: JobState | None) -> bool:
     """Return whether a holder with this owner and state may stand for ``job``.
 
-    A holder without an owner may, because no closing cancels it. So may one that has succeeded.
+    A holder without an owner may, because no closing cancels it. So may one that has succeeded. An
+    operator's copy of a job is never refused here, because the operator is told of a taken key.
     """
     return owner in {None, job.owner} or state is JobState.SUCCEEDED or job.is_copy
 
@@ -91,6 +92,7 @@ def mark_holders(
     changed_keys = []
     for holder in session.executor.fetch(_SELECT_HOLDERS, {"jobs": sorted(job_by_holder)}):
         job = job_by_holder[holder.id]
+        # A stopping holder gives up its key, except under "reject", where any end still blocks it.
         gives_way = holder.is_stopping and job.if_duplicate is not IfDuplicate.REJECT
         if gives_way or holder.state in TERMINAL_JOB_STATES:
             changed_keys.append(str(job.unique_key))

@@ -80,9 +80,11 @@ def _cancel_waiting_jobs(
     session: Session, jobs: Sequence[_LockedJobRow], *, now: datetime
 ) -> set[UUID]:
     """Cancel locked jobs, except those behind a locked job in their line. Return their IDs."""
+    # Only a job with an ``if_duplicate`` policy can be in a line.
     busy = try_lock_predecessors(session, [job.id for job in jobs if job.if_duplicate])
     free = [job.id for job in jobs if job.id not in busy]
     if free:
+        # The jobs ahead are locked by now, so this waits only if a line has just changed.
         cancel_jobs(session, free, cause=Cause.OPERATOR, now=now, may_wait=True)
     return set(free)
 

@@ -29,7 +29,11 @@ _refused_logins: Final[set[tuple[str, str]]] = set()
 
 
 def can_run_scripts(executor: Executor) -> bool:
-    """Return whether this is Django's connection, and takes several statements in one query."""
+    """Return whether this is Django's connection, and takes several statements in one query.
+
+    psycopg can send such a query only if it binds the parameters itself, as a ``ClientCursor``
+    does, and only outside pipeline mode. This connects if necessary, in order to find out.
+    """
     if not executor.is_shared_with_caller:
         return False
     wrapper: Any = connections[executor.using]
@@ -59,8 +63,9 @@ def run_script[R: tuple[Any, ...]](
 ) -> list[R]:
     """Run all of a script's statements or none, and return the rows of all of them.
 
-    An error leaves the caller's transaction usable. A script that ``locks_rows`` keeps its locks
-    only if it returns a row, which takes a second round trip inside a transaction.
+    Inside the caller's transaction, the script runs in a savepoint, so that an error leaves the
+    transaction usable. A script that ``locks_rows`` may lock a row and yet return nothing. It is
+    then rolled back to free that lock, so ending its savepoint takes a second round trip.
     """
     sql = script.render(executor.database).named
     with connections[executor.using].cursor() as cursor, _collect_rows(executor, script) as rows:

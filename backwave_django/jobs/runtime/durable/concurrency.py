@@ -76,7 +76,7 @@ class _ParkedStep(Struct, eq=False):
     """A suspended step of an async job.
 
     The step continues when the future ``resume_future`` is done. ``saved_row_id`` is the ID of its
-    saved row.
+    row if an earlier attempt has finished it. ``wait`` is ``None`` for a remembered call.
     """
 
     resume_future: asyncio.Future[None]
@@ -104,6 +104,7 @@ class StepScheduler:
         self._calls = calls
         self._waits = waits
         self._signals = signals
+        #: The task of the job function itself, or ``None`` if no pump has named one.
         self._job_task = signals.task
         #: A cancelled call saves the time since this moment, and not since its own start. The
         #: timeout that cancelled it may have begun before earlier calls, which a replay skips.
@@ -112,6 +113,7 @@ class StepScheduler:
         #: Tasks that are in one of our database calls, and those that are in a remembered call.
         self._tasks_in_database_call: set[Task] = set()
         self._tasks_in_remembered_call: set[Task] = set()
+        #: Tasks that have been busy for ``BACKGROUND_TASK_AFTER_SECONDS`` without a step.
         self._background_tasks: set[Task] = set()
         #: The future that each task was suspended on when it was found to wait for other tasks.
         self._blocker_by_idle_task: dict[Task, object] = {}
@@ -121,6 +123,7 @@ class StepScheduler:
         #: When the last resumed wait ended, and the loop's time at which it was resumed.
         self._last_wait_end: tuple[datetime, float] | None = None
         self._wait_numbers = count()
+        #: Whether the replay is over, because the scheduler has run out of saved steps.
         self._has_replayed = False
         self._has_cancelled = False
 
@@ -169,6 +172,8 @@ class StepScheduler:
                 if saved is None:
                     self._checkpoints.queue_markers([Checkpoint(key, "null")])
             elif pending.ended_at(waits.now()) is None:
+                # No other task has work to do, so the attempt ends at once. ``suspend`` returns the
+                # exception that ends it.
                 self._reject_enclosing_timeouts([pending], {_get_current_task()})
                 raise await self._run_database_call(waits.suspend, [pending])
             return await self._run_database_call(waits.get_result_or_raise, pending)
@@ -327,12 +332,14 @@ class StepScheduler:
         return self._signals.tasks() - {self._scheduler_task}
 
     def _is_only_running_task(self) -> bool:
+        """Return whether the caller is alone, so that there are no steps to put in order."""
         return not self._parked and sum(not task.done() for task in self._get_job_tasks()) == 1
 
     def _is_attempt_ending(self) -> bool:
         return self._checkpoints.ending_error is not None
 
     def _has_function_ended(self) -> bool:
+        # The pump resets ``signals.task`` once the job function has returned or raised.
         return self._job_task is not None and self._signals.task is None
 
     async def _run_scheduler_or_end_attempt(self) -> None:
@@ -348,7 +355,9 @@ class StepScheduler:
     async def _resume_parked_steps(self) -> None:
         """Resume the parked steps in order until none is left.
 
-        Raises if the attempt must end.
+        Each round lets the tasks settle, and then does the first of these that it can: resume a
+        step, wait for a task that is still working, or end the attempt by raising. No step is
+        resumed during a database call, because the calling task may be about to park.
         """
         private_apis.raise_if_apis_missing(private_apis.TASK_STATE)
         pause = _FIRST_PAUSE_SECONDS
@@ -389,7 +398,9 @@ class StepScheduler:
     async def _wait_for_tasks_to_settle(self) -> set[Task]:
         """Yield to the event loop until the job's tasks have settled.
 
-        Returns the tasks that are still busy.
+        They have settled once the numbers of all tasks and of parked ones have stopped changing.
+        If some tasks are busy, this returns them without waiting for that. During a database call,
+        it returns an empty set, because no step can be resumed then anyway.
         """
         previous_state = None
         while True:
@@ -413,6 +424,7 @@ class StepScheduler:
             - self._background_tasks
         ):
             blocker = tasks.get_awaited_future(task)
+            # A task that still awaits the same future is still idle, and needs no second look.
             if blocker is not None and self._blocker_by_idle_task.get(task) is blocker:
                 continue
             if tasks.is_waiting_for_tasks(task, job_tasks):
@@ -429,6 +441,7 @@ class StepScheduler:
         parked = {
             task: step for task, step in self._parked.items() if not step.resume_future.done()
         }
+        # A busy task may yet reach a saved step that has to be replayed before the parked ones.
         if busy_tasks and not self._has_replayed and self._is_replay_order_significant():
             return []
         tasks_by_row_id = {
@@ -458,6 +471,11 @@ class StepScheduler:
     def _pick_task_with_oldest_ended_wait(
         self, parked: dict[Task, _ParkedStep], *, is_idle: bool
     ) -> list[Task]:
+        """Return the one task whose wait has ended first, or none if it is too early for that.
+
+        Among waits that ended together, the older event wins, and then the earlier call.
+        ``is_idle`` means that no task is working, so that none needs a head start.
+        """
         now = self._waits().now() if parked else None
         ended_waits = []
         for task, step in parked.items():
@@ -470,7 +488,7 @@ class StepScheduler:
         if not is_idle and self._last_wait_end is not None:
             # A job that wakes late finds several waits over at once. The task of the earlier wait
             # keeps its head start: the next is resumed only after as much time as lay between their
-            # ends.
+            # ends, or after one poll interval if they ended together.
             last_ended_at, last_resumed_at = self._last_wait_end
             lead_seconds = (ended_at - last_ended_at).total_seconds() or _POLL_INTERVAL_SECONDS
             if self.loop.time() - last_resumed_at < lead_seconds:
@@ -479,6 +497,11 @@ class StepScheduler:
         return [task]
 
     async def _wait_for_state_change(self, seconds: float, busy_tasks: set[Task]) -> None:
+        """Wait up to ``seconds`` for a task to begin or end a step, and do the periodic checks.
+
+        If nothing has changed for too long, ``busy_tasks`` become background tasks. Time in a
+        remembered call, a database call or a synchronous call does not count towards that.
+        """
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 await self._changed.wait()
@@ -505,6 +528,8 @@ class StepScheduler:
     def _is_blocked_by_background_task(self) -> bool:
         """Return whether the job is awaiting a background task.
 
+        The attempt must not end then, because that would cancel work that the job needs. A task
+        that nothing awaits does not count, and nor does one that only waits for other tasks.
         Raises ``UsageError`` if that has lasted too long.
         """
         self._background_tasks = {task for task in self._background_tasks if not task.done()}

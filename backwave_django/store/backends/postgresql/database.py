@@ -45,6 +45,8 @@ _DJANGO_CONVERTER: Final = DjangoValueConverter()
 _SEARCHED_BY_STATE_SQL: Final = "?.state = ANY (ARRAY[(SELECT 'scheduled'::text)])"
 #: The server can hold only a few thousand locks. Further keys rely on the locks of their rows.
 _MAX_SUPERSEDE_LOCKS: Final = 200
+# A setting that lasts for the transaction counts its keys. Once they exceed the limit, the
+# condition is false, and this statement locks none.
 _LOCK_SUPERSEDES: Final = Statement(
     """
 SELECT pg_advisory_xact_lock('{job}'::regclass::oid::int, hashtext(k.key))::text
@@ -79,6 +81,7 @@ class PostgreSQL(Database):
         "is_key": SqlPlaceholder("BETWEEN ? AND ?"),
         "any": SqlPlaceholder("= ANY(%(?)s)"),
         "delete": DeletePlaceholder("DELETE FROM {table} WHERE id = ANY(%({ids})s)"),
+        # These two turn a list parameter into a table.
         "texts": SqlPlaceholder("unnest(%(?)s::text[]) AS s(value)"),
         "ids": SqlPlaceholder("unnest(%(?)s::uuid[]) WITH ORDINALITY AS o(id, place)"),
         # Tries to lock each limit key until the transaction ends, and lists the keys that it has
@@ -87,6 +90,7 @@ class PostgreSQL(Database):
             "unnest(%(?)s::text[]) AS k(key) WHERE pg_try_advisory_xact_lock("
             f"'{quoted_table_name('limit')}'::regclass::oid::int, hashtext(k.key))"
         ),
+        # The lock belongs to the session, so the server must not end that for being idle.
         "take_shutdown_lock": f"pg_try_advisory_lock({_SHUTDOWN_LOCK_KEY})"
         " AND set_config('idle_session_timeout', '0', false) = '0'",
         "is_shutdown_lock_free": f"pg_try_advisory_xact_lock_shared({_SHUTDOWN_LOCK_KEY})",
@@ -107,10 +111,12 @@ class PostgreSQL(Database):
         ),
         "true": "true",
         "false": "false",
+        # A dependency that has not been settled yet.
         "open": SqlPlaceholder("NOT ?.settled"),
         "json": SqlPlaceholder("%(?)s::jsonb"),
         "text": SqlPlaceholder("?::text"),
         "bytewise": SqlPlaceholder('? COLLATE "C"'),
+        # Whole periods of %(step)s seconds up to %(now)s.
         "steps_since": SqlPlaceholder(
             "floor(date_part('epoch', %(now)s::timestamptz - ?) / %(step)s)::int"
         ),
@@ -120,6 +126,7 @@ class PostgreSQL(Database):
     }
     has_lateral = True
     uses_floors = True
+    # A restore adds primary keys after the rows, so the table is filled once it has its key.
     environment_is_loaded = (
         "EXISTS (SELECT FROM pg_index i"
         " WHERE i.indrelid = 'backwave_environment'::regclass AND i.indisprimary)"
