@@ -522,7 +522,7 @@ class Store(Protocol):
         - Such a dependent stays cancelled if it needs another failed parent, or if it is the
           job that requeues the rest after a trial requeue (``REQUEUE_REST_JOB_TYPE``).
         - The failed jobs and the dependents in a workflow that is marked as cancelled are
-          ``refused``. Requeuing one of its cancelled jobs by name lifts the mark.
+          ``refused``, and so are its cancelled jobs. A retry of the workflow lifts the mark.
         - A dependent, or a cancelled job that has never run, keeps a due time in the future.
         """
 

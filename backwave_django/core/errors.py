@@ -1,4 +1,4 @@
-"""All exceptions of Backwave extend ``BackwaveError``, except two.
+"""All public exceptions of Backwave extend ``BackwaveError``, except two.
 
 ::
 

@@ -16,7 +16,7 @@ T + 3 s   The node gives up on a pump that is stuck in a database call (``_PUMP_
 then      The node takes up to 3 s to cancel the SQL of the abandoned jobs, and to let the leases of
           exclusive ones expire in 8 s (``abandoned_jobs``). A job that blocks the event loop
           costs another 2 s (``event_loop.loops``), and the idle processes of pools get 3 s to exit.
-T + 5 s   Under ``--processes``, the supervisor kills the workers that are left.
+T + 5 s   Under ``--processes``, the supervisor kills each worker that has been silent for 5 s.
 ========  ==========================================================================================
 
 If the process is killed on the way, others take over after 8 s; see ``core.lifecycle.shutdowns``.
