@@ -8,6 +8,7 @@ values.
 import logging
 import re
 from collections.abc import Iterator
+from functools import cache
 from importlib.util import find_spec
 from typing import Final
 
@@ -50,12 +51,13 @@ def check_stored_logs_filtered(config: conf.Config) -> CheckMessages:
     loggers = logging.root.manager.loggerDict.copy()
     if config.history != "detail" or getattr(loggers.get("backwave.stored_logs"), "filters", None):
         return
+    may_redact = cache(_may_redact)  # Hundreds of loggers can share one handler.
     names = {
         repr(handler.name or type(handler).__name__)
         for logger in (logging.root, *loggers.values())
         if isinstance(logger, logging.Logger)
         for handler in _iter_handlers(logger)
-        if _may_redact(handler) and _is_logger_of_project(logger)
+        if may_redact(handler) and _is_logger_of_project(logger)
     }
     if names:
         yield checks.Error(
