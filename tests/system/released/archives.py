@@ -8,6 +8,7 @@ import json
 import shutil
 import subprocess
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 from tests.support.paths import ROOT
 
@@ -17,9 +18,11 @@ COMMITS = {
     "1.8.1": "18ba0956251cc034d2bb0a4482b99c1433559091",
     "2.0.0": "06af15e71ca101fe86f67d905ab18c73a3a5ca67",
     "2.1.0": "d56596fff56fbe4203fe223382879e1166408683",
+    "2.2.0": "d56895445aa114ada9e812478a7b4a9069c77ff3",
 }
 #: A release's pumps take part in the torture with the jobs and settings of their own time.
 CONTENTS = ("backwave_django", "testproject", "tests", ":!tests/**/released/**")
+EXPORTS = ROOT / "build" / "releases"
 
 
 def last_release() -> str:
@@ -49,17 +52,34 @@ def other_releases() -> list[str]:
 PREVIOUS_RELEASE = other_releases()[-1]
 
 
-def unpack(release: str, *, directory: Path) -> Path:
-    """Export a release below ``directory``. Return the path from which Python imports it."""
-    archive, target = directory / "release.zip", directory / "release"
-    directory.mkdir(parents=True, exist_ok=True)
-    command = ["git", "archive", "-0", "-o", archive, _commit_of(release), *CONTENTS]
+def unpack(release: str) -> Path:
+    """Return the folder from which Python imports a release. Change nothing in it.
+
+    Each commit is exported only once, so that its modules are also compiled only once.
+    """
+    commit = _run_git("rev-parse", "--verify", f"{_commit_of(release)}^{{commit}}", release=release)
+    target = EXPORTS / commit
+    if target.exists():
+        return target
+    EXPORTS.mkdir(parents=True, exist_ok=True)
+    with TemporaryDirectory(dir=EXPORTS) as folder:
+        archive, unpacked = Path(folder, "release.zip"), Path(folder, "release")
+        _run_git("archive", "-0", "-o", str(archive), commit, *CONTENTS, release=release)
+        shutil.unpack_archive(archive, unpacked)
+        try:
+            unpacked.rename(target)
+        except OSError:
+            if not target.exists():  # Otherwise, another process has just exported it.
+                raise
+    return target
+
+
+def _run_git(*arguments: str, release: str) -> str:
+    command = ["git", *arguments]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     if done.returncode:
         raise RuntimeError(
             f"this test needs release {release} from the git history; use a clone, and run "
             f"`git fetch --unshallow` if it is shallow: {done.stderr.strip()}"
         )
-    shutil.unpack_archive(archive, target)
-    archive.unlink()
-    return target
+    return done.stdout.strip()

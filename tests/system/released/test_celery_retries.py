@@ -44,8 +44,7 @@ def test_old_and_new_workers_agree_on_the_arguments_and_the_count_of_retries(tmp
     site.run("django", "shell", "-c", SEND)
     new = site.environ["PYTHONPATH"]
     oldest, old = (
-        os.pathsep.join([str(unpack(release, directory=tmp_path / release)), new])
-        for release in ("1.8.1", PREVIOUS_RELEASE)
+        os.pathsep.join([str(unpack(release)), new]) for release in ("1.8.1", PREVIOUS_RELEASE)
     )
     for path in (oldest, new, old, new, old):
         site.environ["PYTHONPATH"] = path

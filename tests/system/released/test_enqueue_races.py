@@ -53,7 +53,7 @@ def test_old_and_new_processes_race_for_the_same_keys(runner, tmp_path):
         environ = {"PYTHONPATH": os.pathsep.join(map(str, (code, HERE / "project")))}
         return runner.start(sys.executable, "-P", "-m", *map(str, arguments), environ=environ)
 
-    versions = [unpack(PREVIOUS_RELEASE, directory=tmp_path), ROOT]
+    versions = [unpack(PREVIOUS_RELEASE), ROOT]
     for code in versions:
         start(code, "django", "runpumps", "--verbosity=0")
     runner.until(lambda: Pump.objects.count() == 2)

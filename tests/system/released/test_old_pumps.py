@@ -87,13 +87,13 @@ def test_previous_release_has_other_code_than_this_tree(tmp_path):
         paths = (root / "backwave_django").rglob("*.py")
         return {path.relative_to(root): path.read_bytes() for path in paths}
 
-    assert sources(unpack(PREVIOUS_RELEASE, directory=tmp_path)) != sources(ROOT)
+    assert sources(unpack(PREVIOUS_RELEASE)) != sources(ROOT)
 
 
 def test_missing_history_is_an_error(monkeypatch, tmp_path):
     monkeypatch.setattr("tests.system.released.archives.ROOT", tmp_path)
     with pytest.raises(RuntimeError, match="git fetch --unshallow"):
-        unpack(PREVIOUS_RELEASE, directory=tmp_path)
+        unpack(PREVIOUS_RELEASE)
 
 
 @pytest.mark.database(each=True)
@@ -102,7 +102,7 @@ def test_old_pump_works_during_and_after_the_migrations(runner, tmp_path):
         path = os.pathsep.join(map(str, (code, HERE / "project")))
         return runner.start(sys.executable, "-P", *arguments, environ={"PYTHONPATH": path})
 
-    old = unpack(PREVIOUS_RELEASE, directory=tmp_path)
+    old = unpack(PREVIOUS_RELEASE)
     where = start(old, "-c", "import backwave_django; print(backwave_django.__file__)")
     assert start(old, "-m", "django", "migrate").wait() == 0
     assert (where.wait(), where.log.startswith(str(old))) == (0, True)
@@ -129,7 +129,7 @@ def test_old_pump_works_during_and_after_the_migrations(runner, tmp_path):
 
 @pytest.mark.database(each=True)
 def test_old_processes_honour_a_restart_and_run_a_resumed_workflow(runner, tmp_path):
-    path = (unpack(PREVIOUS_RELEASE, directory=tmp_path), HERE / "project")
+    path = (unpack(PREVIOUS_RELEASE), HERE / "project")
     environ = {"PYTHONPATH": os.pathsep.join(map(str, path))}
 
     def start_old(*arguments):
@@ -163,7 +163,7 @@ def test_old_pump_runs_the_jobs_of_a_batch_alone_beside_a_new_one(runner, tmp_pa
 
     calls = tmp_path / "calls"
     (tmp_path / "batch_jobs.py").write_text(BATCH_JOBS)
-    old = unpack(PREVIOUS_RELEASE, directory=tmp_path)
+    old = unpack(PREVIOUS_RELEASE)
     call_command("migrate", verbosity=0)
     pumps = [start(code, "-m", "django", "runpumps") for code in (old, ROOT)]
     runner.until(lambda: Pump.objects.count() == 2)
@@ -210,7 +210,7 @@ class Installation:
 def installation(request, runner, tmp_path):
     call_command("migrate", verbosity=0)
     connection.close()
-    versions = [unpack(PREVIOUS_RELEASE, directory=tmp_path), ROOT]
+    versions = [unpack(PREVIOUS_RELEASE), ROOT]
     if request.param == "rollback":
         versions.reverse()
     return Installation(runner, tmp_path, versions=versions)

@@ -118,7 +118,7 @@ def _run_and_audit(options: argparse.Namespace, *, seed: int, seconds: float) ->
             with_faults=not options.no_faults,
             with_job_kills=options.pool_type == "processes",
             with_restarts=bool(options.pooler) or options.connections == "persistent",
-            other_pumps=_prepare_other_release(options.other_release, directory),
+            other_pumps=_prepare_other_release(options.other_release),
         )
         report = runs.TortureRun(plan, database, directory=directory).execute()
         if report.violations:
@@ -140,12 +140,12 @@ def _set_up_django(url: str, directory: Path) -> None:
     django.setup()
 
 
-def _prepare_other_release(release: str, directory: Path) -> Any:
+def _prepare_other_release(release: str) -> Any:
     if release == "none":
         return None
     _print_line(f"half of the pumps are of {release}")
     children = importlib.import_module("tests.system.torture.actors.children")
-    code, environ = unpack(release, directory=directory), dict(os.environ)
+    code, environ = unpack(release), dict(os.environ)
     environ.pop(POOL_TYPE_VARIABLE, None)  # The audit knows its jobs by the pids of its pumps.
     return partial(children.exec_runpumps, path=(code, ROOT), environ=environ)
 

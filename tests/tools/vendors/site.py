@@ -36,7 +36,7 @@ class Site:
 
     def add_baseline_project(self, jobs: str) -> Project:
         """Return a project that runs the code ``jobs`` with the baseline release."""
-        source = unpack(BASELINE, directory=self._folder)
+        source = unpack(BASELINE)
         return self._add_project("baseline", jobs, source=source)
 
     def _add_project(self, name: str, jobs: str, *, source: Path) -> Project:

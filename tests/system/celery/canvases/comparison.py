@@ -32,8 +32,7 @@ def observe(side, seeds, directory):
                 _run(seeds, home, server.url)
         else:
             if side == "previous":  # Python looks in the working directory first.
-                release = unpack(PREVIOUS_RELEASE, directory=home)
-                (release / "backwave_django").rename(home / "backwave_django")
+                (unpack(PREVIOUS_RELEASE) / "backwave_django").copy_into(home)
             _run(seeds, home, "backwave://")
     observed = json.loads((home / "observed.json").read_text())
     return {stage: {seed: observed[stage][str(seed)] for seed in seeds} for stage in observed}
