@@ -9,6 +9,7 @@ import re
 from collections import deque
 from contextlib import suppress
 from datetime import timedelta
+from functools import cache
 from html import unescape
 from io import StringIO
 from urllib.parse import parse_qsl, urljoin, urlsplit
@@ -82,6 +83,7 @@ def jobs(request):
     return list(Job.objects.all())
 
 
+@cache
 def kind_of_page(address):
     """Return what two links have in common if they run the same queries."""
     parts = urlsplit(address)
