@@ -202,6 +202,8 @@ def readme(session: nox.Session) -> None:
 def ci(session: nox.Session, database: str) -> None:
     """Run the ci tier on one database."""
     install_with_programs(session, database=database)
+    site_packages = Path(session.virtualenv.location) / f"lib/python{PYTHON}/site-packages"
+    shutil.copy(ROOT / "tests/support/quick_gc.py", site_packages / "sitecustomize.py")
     run_process_tests(session, "--tier=ci", f"--database={database}")
 
 

@@ -3,7 +3,6 @@
 Without it that is SQLite, in a fresh file. ``python -m tests`` makes a run on each database.
 """
 
-import atexit
 import gc
 import logging
 import os
@@ -50,15 +49,6 @@ _DECLARATIONS = pytest.StashKey[Declarations]()
 
 
 def pytest_configure() -> None:
-    """Prepare the process that runs the tests."""
-    _obey_signals()
-    # The collected tests are very many objects, which Python would search for garbage again and
-    # again. They are frozen only at the end, because some tests need ``gc.get_objects()``.
-    gc.set_threshold(20_000)
-    atexit.register(gc.freeze)
-
-
-def _obey_signals() -> None:
     """Undo what ``&`` and ``nohup`` do to signals, because tests and their children inherit it."""
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -66,6 +56,11 @@ def _obey_signals() -> None:
         if hasattr(signal, name) and signal.getsignal(getattr(signal, name)) is signal.SIG_IGN:
             # A handler, unlike SIG_IGN, is not passed on to the programs that a test starts.
             signal.signal(getattr(signal, name), lambda *_: None)
+
+
+def pytest_collection_finish() -> None:
+    """Spare the garbage collector the modules and the collected tests, which live to the end."""
+    gc.freeze()
 
 
 @pytest.fixture(scope="session")

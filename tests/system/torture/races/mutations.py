@@ -4,12 +4,12 @@ While a mutation is active, it replaces text in every statement that matches, in
 that are built later. Any run of white space in a statement counts as one space.
 """
 
-import gc
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager
+from copy import copy
 from datetime import timedelta
-from functools import partial
+from functools import cache, partial
 from typing import Any, NamedTuple
 from unittest.mock import patch
 
@@ -72,24 +72,23 @@ def _collapse_whitespace(text: str) -> str:
     return " ".join(text.split())
 
 
-def _clear_rendered_statements() -> None:
-    """Clear each statement's cache, so that it is rendered again."""
-    for candidate in gc.get_objects():
-        # isinstance() would evaluate the lazy objects that other tests have left behind.
-        if issubclass(type(candidate), Statement):
-            candidate._rendered.clear()
-
-
 @contextmanager
 def mutated(swaps: tuple[Replacement, ...]) -> Iterator[MutatingRenderer]:
     """Apply the replacements for the duration of the block."""
-    mutant = MutatingRenderer(swaps)
-    _clear_rendered_statements()
-    try:
-        with patch.object(statements, "render_sql", mutant.render):
-            yield mutant
-    finally:
-        _clear_rendered_statements()
+    mutant, render = MutatingRenderer(swaps), Statement.render
+
+    @cache
+    def render_anew(statement: Statement[Any], database: Database) -> RenderedSql:
+        # A statement caches its SQL, so render a copy whose cache is empty.
+        duplicate = copy(statement)
+        duplicate._rendered = {}
+        return render(duplicate, database)
+
+    with (
+        patch.object(statements, "render_sql", mutant.render),
+        patch.object(Statement, "render", render_anew),
+    ):
+        yield mutant
 
 
 @contextmanager
