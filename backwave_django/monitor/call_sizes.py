@@ -54,7 +54,7 @@ def explain_small_calls(job_type: AnyJobType, size: int) -> Iterator[str]:
     ``size`` is the usual number of jobs per call, while ``batch.size`` limits the items per call.
     """
     jobs = list(_select_newest(job_type).defer("output")[:_JOBS_FOR_COMPARISON])
-    if job_type.batch is None or len(jobs) == 1:
+    if job_type.batch is None or len(jobs) <= 1:
         return
     items_per_call = size * max(job.batch_items or 1 for job in jobs)
     is_small = size <= 1 or items_per_call * _SMALL_CALL_FACTOR <= job_type.batch.size

@@ -1,6 +1,6 @@
 """Schedules that code declares: what is stored of them, and what is refused."""
 
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import pytest
@@ -152,6 +152,12 @@ def test_invalid_schedule_is_refused_at_declaration(declaration, option, hint):
     assert refusal.value.option == option
     assert hint in refusal.value.hint
     assert schedules.specs() == ()
+
+
+def test_refusal_of_a_due_time_names_that_option():
+    call = nightly.options(due_at=datetime(2030, 1, 1, tzinfo=UTC)).s()
+    with pytest.raises(InvalidOption, match="due_at"):
+        backwave.add_schedule("s", every=QUARTER, job=call)
 
 
 @pytest.mark.parametrize(

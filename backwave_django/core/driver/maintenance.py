@@ -275,6 +275,7 @@ class HeartbeatScheduler:
         self.retry_at = self.retry_at and self.retry_at + delta
         self._in_contact_since = self._in_contact_since and self._in_contact_since + delta
         self._last_response_at = self._last_response_at and self._last_response_at + delta
+        self._outage_ended_at = self._outage_ended_at and self._outage_ended_at + delta
 
 
 class SweepsBeforeIdleStop:

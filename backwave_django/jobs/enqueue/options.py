@@ -158,8 +158,9 @@ class Options(Struct, frozen=True, kw_only=True):
 
     def one_off_option(self) -> str | None:
         """Return the name of a given option that schedules do not support, or ``None``."""
+        due_option = "due_at" if isinstance(self.due, datetime) else "delay"
         unschedulable_options = {
-            "delay": self.due,
+            due_option: self.due,
             "deadline": self.deadline,
             "retry": self.retry,
             "max_attempts": self.max_attempts,

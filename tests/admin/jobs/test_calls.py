@@ -10,6 +10,7 @@ from django.urls import reverse
 import backwave_django as backwave
 from backwave_django import monitor
 from backwave_django.models import Outcome
+from backwave_django.monitor.call_sizes import explain_small_calls
 from backwave_django.monitor.health.metrics import render_metrics
 from backwave_django.monitor.pumps import count_leases_by_pump
 from backwave_django.store import default_store
@@ -105,6 +106,10 @@ def test_job_type_says_why_its_calls_are_small(admin_client, index, shops, reaso
     page = read(admin_client, "jobtype_change", "calls.index")
     assert "about 1 job per call" in page
     assert reason in page
+
+
+def test_jobs_that_were_just_purged_give_no_reason_for_small_calls(index):
+    assert list(explain_small_calls(index, 1)) == []
 
 
 @pytest.mark.parametrize("name", ["7", "x:1", f"{PUMP}:one"])

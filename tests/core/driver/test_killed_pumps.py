@@ -63,3 +63,12 @@ def test_sweep_after_an_error_names_the_end_of_that_outage():
     driver.step(fault(run_until_sweep(driver, 5)), now=at(5))
     assert run_until_sweep(driver, 6) is None
     assert run_until_sweep(driver, 10) == c.ReleaseKilledPumpLeases(outage_ended_at=at(6))
+
+
+def test_end_of_an_outage_moves_back_with_the_clock():
+    driver = started_driver()
+    driver.step(fault(run_until_sweep(driver, 5)), now=at(5))
+    run_until_sweep(driver, 6)
+    run_until_sweep(driver, 6 - 3600)
+    sweep = run_until_sweep(driver, 10 - 3600)
+    assert sweep == c.ReleaseKilledPumpLeases(outage_ended_at=at(6 - 3600))
