@@ -36,19 +36,27 @@ _POLL_INTERVAL_SECONDS: Final = 1.0
 
 
 def is_custom_control_command(method: str) -> bool:
-    """Return whether ``method`` is a remote control command of the project, not of Celery."""
+    """Return whether ``method`` is a remote control command of the project, not of Celery.
+
+    ``Panel.data`` is Celery's registry of the handlers of both kinds. A name from Celery's own
+    ``control`` module counts as Celery's, even if the project has registered another handler.
+    """
     if method not in control.Panel.data:
-        registry.load()  # Only workers may have imported its module so far.
+        # A handler is registered when its module is imported. A worker imports the job modules
+        # when it starts, but a process that only sends the command may not have done so yet.
+        registry.load()
     handler = control.Panel.data.get(method)
-    return not (
-        handler is None or handler.__module__ == control.__name__ or hasattr(control, method)
-    )
+    if handler is None:
+        return False
+    is_built_in = handler.__module__ == control.__name__ or hasattr(control, method)
+    return not is_built_in
 
 
 def broadcast_control_command(message: Message, command: dict[str, Any]) -> None:
-    """Store a control command for all workers.
+    """Store a control command for all workers, in the table of Celery's results.
 
-    Raises ``UsageError`` if it asks for replies.
+    ``command`` is the decoded body of ``message``. The row gets the encoded body, which each worker
+    decodes again. Raises ``UsageError`` if the command asks for replies.
     """
     if "reply_to" in command:
         raise UsageError(
@@ -66,6 +74,7 @@ def listen_for_commands(app: Any) -> Iterator[None]:
     if not any(map(is_custom_control_command, tuple(control.Panel.data))):
         yield
         return
+    # The commands that were sent before this worker started count as handled, so it skips them.
     handled_keys = set(tables.list_names_between(_COMMAND_KEYS_START, _COMMAND_KEYS_END))
     has_ended = threading.Event()
 
@@ -75,7 +84,7 @@ def listen_for_commands(app: Any) -> Iterator[None]:
                 _run_new_commands(app, handled_keys)
             except Exception:  # The project's handler has failed, or the database is down.
                 logger.exception("remote control command failed")
-                connections.close_all()
+                connections.close_all()  # The next poll must not reuse a broken connection.
         connections.close_all()
 
     thread = threading.Thread(target=listen, name="backwave-celery-commands", daemon=True)
@@ -84,19 +93,22 @@ def listen_for_commands(app: Any) -> Iterator[None]:
         yield
     finally:
         has_ended.set()
+        # The wait is limited, so that a slow handler cannot hold up the worker's shutdown.
         thread.join(_POLL_INTERVAL_SECONDS)
 
 
 def _run_new_commands(app: Any, handled_keys: set[str]) -> None:
+    """Run this worker's commands that are not in ``handled_keys``, oldest first, and add them."""
     names = tables.list_names_between(_COMMAND_KEYS_START, _COMMAND_KEYS_END)
     # Forget the commands whose rows have been deleted.
     handled_keys.intersection_update(names)
     accepted = serialization.prepare_accept_content(app.conf.accept_content)
     new_commands = tables.read_stored_values([key for key in names if key not in handled_keys])
     for name, value in sorted(new_commands.items()):
-        handled_keys.add(name)
+        handled_keys.add(name)  # This comes first, so that a command that raises is not repeated.
         command = serialization.loads(*kombu_json.loads(value), accept=accepted)
         if is_addressed_to(HOSTNAME, command):
+            # Celery passes each handler the worker's state. This worker has no Celery consumer.
             state = AttributeDict(app=app, hostname=HOSTNAME, consumer=None)
             control.Panel.data[command["method"]](state, **command["arguments"])
 

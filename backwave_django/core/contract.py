@@ -798,29 +798,46 @@ class Store(Protocol):
 class ClaimRequest(Struct, frozen=True, kw_only=True):
     """A request to lease at most ``limit`` due jobs of ``queues``, in that order, to ``pump_id``.
 
-    ``hinted`` has the (queue, priority) pairs from wake-up notifications, which affect only
-    where the store searches first. ``declared`` has the limits and windows from the pump's code and
-    settings.
+    ``retries`` and ``declared`` have the retry policies, limits and windows from the pump's code
+    and settings.
 
-    The pump's first round of turns begins at the fraction ``turn_offset``. Pumps that end after a
-    few jobs would otherwise all serve the same shares and keys. With ``in_order``, the claim
-    leases nothing from behind a blocked backlog that the pump has not read yet.
+    Where to look:
 
-    With less than full ``housekeeping``, the claim rewrites a small batch of jobs or none, and does
-    not read a large backlog again just because it has run out of jobs. It passes over the jobs
-    whose queue, priority and outdated limit key are in ``awaiting_rekeying``, as long as that queue
-    and priority have other jobs with a limit key or a share.
+    - ``hinted`` has the (queue, priority) pairs of the wake-up notifications that the pump is
+      acting on. They affect only where the store searches first.
+    - ``announced`` has all pairs in which the pump knows of new jobs. That includes notifications
+      that it has left to other pumps, and its own retries.
+    - ``may_overlook_for`` lets the store make cheaper, partial searches for this long, if a
+      complete search is slow. These may miss the jobs that appear with a due time in the past, or
+      outside ``announced``. If the complete searches would still take over a twentieth of the time,
+      the store waits longer between them. The result's ``next_due`` is then no later than the next
+      complete search. The store may also overlook those jobs for this long while its claims find
+      the dependents that its own reports have made due.
 
-    If a complete search is slow, the store ``may_overlook_for`` this long the jobs that appear with
-    a due time in the past, or outside the ``announced`` queues and priorities. If the searches
-    would still take over a twentieth of the time, it waits longer. ``next_due`` is then no later
-    than the next complete search. The store may also overlook those jobs for this long while its
-    claims find the dependents that its own reports have made due.
+    For pumps that end after a few jobs:
 
-    ``batch_sizes`` has the most items per call of the job types with batches. Their calls get up to
-    ``max_followers`` further jobs, which ``limit`` does not count. The job types in ``passed_over``
-    are skipped as if they were paused. With ``ends_batch_waits``, a claim that finds nothing makes
-    the jobs due that only wait for their batches, and is then not exhausted.
+    - Shares and limit keys take turns to start jobs. ``turn_offset``, from 0 to 1, says how far
+      into that order the pump begins. Such pumps would otherwise all serve the same first few.
+    - While a pump is still reading a large backlog of blocked jobs, it may lease jobs from behind
+      that backlog. ``in_order`` forbids this, because an unread job might have to come first.
+
+    Housekeeping, which is rewriting waiting jobs, for example to move blocked ones aside:
+
+    - With less than full ``housekeeping``, the claim rewrites a small batch of jobs or none. Nor
+      does it read a large backlog again just because it has run out of jobs.
+    - ``awaiting_rekeying`` has the queue, priority and outdated limit key of jobs whose key a
+      worker must correct before they can start. The claim passes over them, as long as that queue
+      and priority have other jobs with a limit key or a share.
+
+    Job types with ``batch``, for which one call of the function serves several jobs:
+
+    - ``batch_sizes`` has the most jobs per call, by job type.
+    - ``limit`` counts only the first job of each call. The claim may lease up to ``max_followers``
+      further jobs for its calls.
+    - ``passed_over`` has the job types for whose calls the pump has no capacity. The claim skips
+      them as if they were paused.
+    - A job may be delayed so that its batch can fill. With ``ends_batch_waits``, a claim that finds
+      nothing makes such jobs due. Its result is then not exhausted, so the pump claims again.
     """
 
     pump_id: UUID

@@ -85,16 +85,20 @@ def run_action_and_print_results(
     """Run an action on jobs, print the results even if it is interrupted, and count them.
 
     ``options`` go to ``operations.on_jobs``. If they include ``chosen``, the conditions that have
-    selected the jobs, only totals are printed. Otherwise, each job gets a line.
+    selected the jobs, only totals are printed. Otherwise, each job gets a line. Summaries follow:
+    of the dependents, of the warnings and refusals, and with ``reports_parts``, of the parts.
+
+    The returned counts include the parts, but not the dependents.
     """
     counts: Counter[ActionResult] = Counter()
     # This counts the warnings about changed jobs, and the reasons for leaving the others out.
     details: Counter[str] = Counter()
     dependents: dict[UUID, ActionAnswer] = {}
-    is_listed = "chosen" not in options
+    has_line_per_job = "chosen" not in options
     lines = []
-    # These are the jobs that were left out because their unique key has succeeded since.
-    repeats = set[UUID]()
+    # These are the jobs that were left out because their unique key has succeeded since. Unlike
+    # ``details``, this includes dependents, which several answers may name.
+    already_succeeded = set[UUID]()
     parts = PartsSummary()
     advice = dict[str, None]()  # The keys serve as an ordered set.
     with InterruptibleProgress(command) as work:
@@ -103,35 +107,41 @@ def run_action_and_print_results(
                 counts[answer.result] += 1
                 parts.add(answer)
                 advice |= dict.fromkeys(_iter_advice(action, answer))
-                repeats |= operations.left_out([answer])
+                already_succeeded |= operations.left_out([answer])
                 # A job with a result of its own is not also counted as a dependent job.
                 dependents.pop(answer.job_id, None)
                 dependents |= {item.job_id: item for item in answer.dependents}
-                if is_listed:
+                if has_line_per_job:
                     lines.append(
                         _format_result_message(
                             action, answer.result, f"job {answer.job_id}", answer
                         )
                     )
-                details.update(_iter_unlisted_details(answer, is_listed=is_listed))
-                if not counts.total() % bounds.MAX_BATCH:
+                details.update(_iter_unlisted_details(answer, has_own_line=has_line_per_job))
+                if counts.total() % bounds.MAX_BATCH == 0:
                     work.show_progress(f"{format_job_count(counts.total())} so far")
         finally:
             work.show_progress("")
+            # If no job has a line of its own, print a total for each result.
             lines = lines or [
-                _format_result_message(action, item, format_job_count(count))
-                for item, count in counts.items()
+                _format_result_message(action, result, format_job_count(count))
+                for result, count in counts.items()
             ]
             lines += _iter_dependent_lines(action, dependents.values())
-            lines += _iter_detail_lines(details, repeats=len(repeats))
+            lines += _iter_detail_lines(details, already_succeeded=len(already_succeeded))
             lines += _iter_part_lines(action, parts, options) if reports_parts else ()
             _print_lines(command, results=lines, advice=advice)
     return counts + parts.counts
 
 
-def _iter_detail_lines(details: Counter[str], *, repeats: int) -> Iterator[str]:
-    if repeats:
-        yield KEY_SUCCEEDED_MESSAGE.format(format_job_count(repeats))
+def _iter_detail_lines(details: Counter[str], *, already_succeeded: int) -> Iterator[str]:
+    """Yield a line for each warning and each reason for a refusal, with its number of jobs.
+
+    The warnings of a requeue are a fixed set with messages of their own. Any other detail is the
+    reason for a refusal, and is quoted.
+    """
+    if already_succeeded:
+        yield KEY_SUCCEEDED_MESSAGE.format(format_job_count(already_succeeded))
     for detail, message in REQUEUE_MESSAGE_BY_DETAIL.items():
         if details[detail]:
             yield message.format(format_job_count(details[detail]))
@@ -147,9 +157,13 @@ def _print_lines(command: BaseCommand, *, results: Iterable[str], advice: Iterab
         command.stderr.write(line)
 
 
-def _iter_unlisted_details(answer: ActionAnswer, *, is_listed: bool) -> Iterator[str]:
-    """Yield the warnings and refusals of a job's parts, and its own unless it has a line."""
-    for each in answer.parts if is_listed else (answer, *answer.parts):
+def _iter_unlisted_details(answer: ActionAnswer, *, has_own_line: bool) -> Iterator[str]:
+    """Yield the warnings and refusals that the summary must count, because no line shows them.
+
+    A job's own line shows its detail, but its parts never have lines of their own.
+    """
+    unlisted = answer.parts if has_own_line else (answer, *answer.parts)
+    for each in unlisted:
         if warnings := list_warnings(each.detail):
             yield from warnings
         elif each.detail and not each.result.changed:
@@ -173,6 +187,7 @@ def _iter_advice(action: str, answer: ActionAnswer) -> Iterator[str]:
 def _iter_dependent_lines(action: str, dependents: Iterable[ActionAnswer]) -> Iterator[str]:
     for result, number in operations.tally(dependents).items():
         jobs = format_job_count(number, "dependent job")
+        # The job that they wait for was only asked to stop, so their fate is still open.
         if result is ActionResult.REQUESTED:
             yield f"This cancels {jobs} too, unless the running job still succeeds."
         else:
@@ -180,6 +195,7 @@ def _iter_dependent_lines(action: str, dependents: Iterable[ActionAnswer]) -> It
 
 
 def _iter_part_lines(action: str, parts: PartsSummary, options: Mapping[str, Any]) -> Iterator[str]:
+    """Yield what happened to the parts and gatherers, and how to include those left out."""
     for result, number in parts.counts.items():
         yield _format_result_message(action, result, format_job_count(number, "part"))
     if parts.left:
@@ -192,6 +208,10 @@ def _iter_part_lines(action: str, parts: PartsSummary, options: Mapping[str, Any
 
 
 def _iter_gatherer_lines(gatherers: GatherersSummary, *, is_asked: bool) -> Iterator[str]:
+    """Yield what a requeue of parts did to their gatherers.
+
+    ``is_asked`` means that the operator has already passed ``--with-gatherers``.
+    """
     if gatherers.requeued:
         yield f"Requeued {format_job_count(len(gatherers.requeued))} that died of these parts."
     if left := gatherers.left:
@@ -218,6 +238,11 @@ def raise_unless_all_changed(counts: Counter[ActionResult]) -> None:
 def _format_result_message(
     action: str, result: ActionResult, jobs_label: str, answer: ActionAnswer | None = None
 ) -> str:
+    """Return the sentence for one result, such as ``Cancelled 3 jobs.``
+
+    For a single job, ``answer`` adds the ID of its rerun, or else its ``detail``. If the job was
+    changed, the detail is added only if it has a warning.
+    """
     message = _MESSAGE_BY_RESULT.get(result, _SUCCESS_MESSAGE_BY_ACTION[action]).format(jobs_label)
     if answer is not None and answer.rerun_as:
         return f"{message.removesuffix('.')}, as job {answer.rerun_as}."

@@ -36,6 +36,10 @@ def decide_retry(
 
     ``job_type`` is ``None`` for an error outside the job function. ``GiveUp`` and ``RetryAfter``
     from the job function override the retry rules of its type.
+
+    The delay comes from the first of these that gives one: the signal that the job has raised, the
+    type's ``retry_delay`` function, and the retry policy. In the last case, the decision has no
+    ``retry_after``.
     """
     # ``followers`` are the other jobs in a call with ``batch``. A failure of such a call is never
     # final, because it may be the fault of any one of its jobs.
@@ -43,14 +47,17 @@ def decide_retry(
     if not _can_retry(error, job=job, job_type=job_type):
         return RetryDecision(final=is_alone, gave_up=True)
     delay = None
+    # A ``Retry-After`` header that asks for no wait is ignored, so the policy's backoff applies.
     if isinstance(error, DelaySignal) and not asks_for_backoff(error, now=now):
         delay = error.wait_from(now)
     plan = plan_retry(job, started_at=started_at, failed_at=now, retry_after=delay)
-    if plan.delay is not None and not isinstance(error, DelaySignal):
+    has_next_attempt = plan.delay is not None
+    if has_next_attempt and not isinstance(error, DelaySignal):
         delay = _compute_retry_delay(error, job=job, job_type=job_type)
+        # The policy's ``max_age`` ends at ``plan.until``, and the retry must be due by then.
         if delay is not None and plan.until is not None:
             delay = min(delay, plan.until - now)
-    return RetryDecision(final=is_alone and plan.delay is None, retry_after=delay)
+    return RetryDecision(final=is_alone and not has_next_attempt, retry_after=delay)
 
 
 def collect_requested_limit_pauses(
@@ -60,6 +67,7 @@ def collect_requested_limit_pauses(
 
     The second value is an error if ``hold`` names a limit that the job does not have.
     """
+    # ``isinstance`` would read the exception's ``__class__``, which may raise.
     signals = [leaf for leaf in iter_leaf_exceptions(error) if issubclass(type(leaf), DelaySignal)]
     keys = map_limits_to_keys(job) if signals else {}
     holds = []
@@ -67,9 +75,11 @@ def collect_requested_limit_pauses(
     for signal in cast("list[DelaySignal]", signals):
         if isinstance(signal.hold, str) and signal.hold in keys:
             key = keys[signal.hold]
+            # Nothing is held if the limit exempts this job, or if the header asks for no wait.
             if key and not asks_for_backoff(signal, now=now):
                 holds.append(HoldRequest(key, signal.wait_from(now), signal.outage))
-                # A key that is not the limit's own has been computed by its ``by`` function.
+                # A key that is not the limit's own has been computed by its ``by`` function. Unless
+                # that key names the job's tenant, the hold may stop other tenants' jobs too.
                 if key not in {limit.key for limit in _get_declared_limits(job)}:
                     warn_if_key_ignores_carried_values(key, wire_name=job.wire_name, tags=job.tags)
         elif signal.hold is not None:
@@ -80,7 +90,10 @@ def collect_requested_limit_pauses(
 
 
 def map_limits_to_keys(job: LeasedJob) -> dict[str, str | None]:
-    """Map each name for one of a job's limits to its key, or ``None`` if ``by`` exempts the job."""
+    """Map each name for one of a job's limits to its key, or ``None`` if ``by`` exempts the job.
+
+    For a job of customer 7, both ``customer:*`` and ``customer:7`` map to ``customer:7``.
+    """
     limits = _get_declared_limits(job)
     # A name is the key of a declared limit, or one of the job's stored keys. Later entries win, so
     # ``None`` remains only for a limit under which the job has no key.
@@ -109,6 +122,7 @@ def _can_retry(error: BaseException, *, job: LeasedJob, job_type: AnyJobType | N
     """
 
     def is_retryable(error_type: type[BaseException]) -> bool:
+        # These exceptions say themselves whether the job is to run again, whatever its type says.
         if issubclass(error_type, GiveUp | DelaySignal | Suspended):
             return not issubclass(error_type, GiveUp)
         # The author's retry rules apply only to errors known to come from the job function. Any
@@ -126,8 +140,12 @@ def _can_retry(error: BaseException, *, job: LeasedJob, job_type: AnyJobType | N
 
 
 def is_final_timeout(job: LeasedJob, *, started_at: datetime | None, now: datetime) -> bool:
-    """Return whether ``job`` gets no further attempt if its current attempt times out ``now``."""
-    if job.followers:
+    """Return whether ``job`` gets no further attempt if its current attempt times out ``now``.
+
+    A timeout has no exception to pass to ``decide_retry``, but its log line and its error report
+    must also say whether the failure is final. ``started_at`` is ``None`` if it is not known.
+    """
+    if job.followers:  # As in ``decide_retry``, the failure of a batch call is never final.
         return False
     job_type = registry.declared(job.wire_name)
     retries = not job.at_most_once and (job_type is None or job_type.retries(JobTimedOut))

@@ -53,6 +53,7 @@ def capture_exception(error: BaseException, *, is_final: bool) -> None:
     """Send the exception of an attempt: as an error, or as a warning if the job is retried."""
 
     def set_level_and_mechanism(event: Event, _hint: Hint) -> Event:
+        # Sentry lists a chain of exceptions from the first cause to the one that was caught.
         outermost = event["exception"]["values"][-1]
         outermost["mechanism"] = (outermost.get("mechanism") or {}) | _exception_mechanism(
             is_final=is_final
@@ -66,6 +67,7 @@ def capture_exception(error: BaseException, *, is_final: bool) -> None:
 
 
 def _exception_mechanism(*, is_final: bool) -> dict[str, object]:
+    """Return Sentry's record of who caught an exception. A failure that is retried is "handled"."""
     return {"type": "backwave", "handled": not is_final}
 
 
@@ -85,7 +87,8 @@ def capture_failure(failure: Failure, *, wire_name: str, is_final: bool) -> None
         "level": "error" if is_final else "warning",
         "exception": {"values": [exception]},
         "transaction": wire_name,
-        # Sentry would group by the stack, but samples differ, and there may be none.
+        # By default, Sentry groups events into issues by their stacks. Here the stack only shows
+        # where the job happened to be, if there is one, so one problem would become many issues.
         "fingerprint": ["backwave", wire_name, failure.error_class],
         "extra": {"traceback": mask_traceback(traceback)} if traceback else {},
     }
@@ -95,6 +98,7 @@ def capture_failure(failure: Failure, *, wire_name: str, is_final: bool) -> None
 def _apply_source_context_option(traceback: str) -> str:
     """Return ``traceback``, without its source lines if the project sends Sentry no source."""
     options = sentry_sdk.get_client().options
+    # Versions 2 and 3 of Sentry's SDK have different options for this.
     is_off_in_version_2 = not options.get("include_source_context", True)
     is_off_in_version_3 = (options.get("data_collection") or {}).get("frame_context_lines") == 0
     if is_off_in_version_2 or is_off_in_version_3:
@@ -103,7 +107,10 @@ def _apply_source_context_option(traceback: str) -> str:
 
 
 def _parse_first_stack(traceback: str) -> list[dict[str, object]]:
-    """Return the frames of the job function. Its other tasks and threads have their own stacks."""
+    """Return the frames of the job function, in Sentry's format.
+
+    They are the first stack in ``traceback``. Further stacks show the job's other tasks or threads.
+    """
     stack = _STACK_PATTERN.search(traceback)
     if stack is None:
         return []
@@ -121,7 +128,11 @@ def _parse_first_stack(traceback: str) -> list[dict[str, object]]:
 
 @log_and_suppress_errors()
 def add_traceback_to_scope(traceback: str) -> None:
-    """Put a stored traceback on the events that others send from the current isolation scope."""
+    """Put a stored traceback on the events that others send from the current isolation scope.
+
+    When a Celery task has failed outside its own code, Celery's log line causes the event. This
+    adds the task's last stack to that event.
+    """
     sentry_sdk.set_extra("traceback", mask_traceback(_apply_source_context_option(traceback)))
 
 
@@ -129,7 +140,7 @@ def add_traceback_to_scope(traceback: str) -> None:
 def report_failure_outside_attempt(job: EndedJob) -> None:
     """Report a job that the store has dead-lettered or quarantined on its own.
 
-    Raises nothing.
+    No running attempt reports such an end, for example when a deadline passes. Raises nothing.
     """
     if not should_report_failure(job.wire_name, is_final=True):
         return
@@ -141,7 +152,7 @@ def report_failure_outside_attempt(job: EndedJob) -> None:
     elif not job.message:
         failure = Failure(INTERRUPTION_ERROR_CLASS, "the job was interrupted too often")
     with sentry_sdk.isolation_scope() as scope:
-        scope.clear_breadcrumbs()
+        scope.clear_breadcrumbs()  # They tell what this thread has done, not what the job did.
         continue_trace(job.trace)
         tag_scope(job)
         capture_failure(failure, wire_name=job.wire_name, is_final=True)
@@ -149,16 +160,23 @@ def report_failure_outside_attempt(job: EndedJob) -> None:
 
 @cache
 def drop_duplicate_log_events() -> None:
-    """Keep Sentry's logging integration from reporting a failure for a second time."""
+    """Keep Sentry's logging integration from reporting a failure for a second time.
+
+    Backwave also logs each failed attempt, and Sentry can turn such a log line into an event. Every
+    attempt calls this function, and ``@cache`` makes it install the filter only once.
+    """
     sentry_sdk.get_global_scope().add_event_processor(_drop_duplicate_event)
 
 
 def _drop_duplicate_event(event: Event, hint: Hint) -> Event | None:
+    """Return ``None`` for the log line of a failure that gets its own event, or else ``event``."""
     record = hint.get("log_record")
+    # Only Backwave's log lines about failed attempts have this attribute.
     is_final = getattr(record, IS_FINAL_FAILURE, None)
     if is_final is None or not telemetry.reports_to_sentry():
         return event
     wire_name = vars(record)["job_type"]
+    # Either Sentry's integration for Celery sends the failure's own event, or this module does.
     if is_celery_task(wire_name) or should_report_failure(wire_name, is_final=is_final):
         return None
     return event

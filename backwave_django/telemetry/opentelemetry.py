@@ -71,7 +71,8 @@ def insert_in_producer_span(
 def add_creation_span(job: NewJob) -> NewJob:
     """Return a schedule's new job with the trace context of a new span.
 
-    Raises nothing.
+    If the span fails, this logs the error and returns ``job`` unchanged. An error from getting the
+    tracer propagates.
     """
     tracer = get_tracer()
     if tracer is None:

@@ -10,7 +10,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from graphlib import TopologicalSorter
 from statistics import fmean
-from typing import Final
+from typing import Final, NamedTuple
 from uuid import UUID
 
 from msgspec import Struct
@@ -36,6 +36,11 @@ COLUMN_GAP: Final = 20
 #: The approximate width of a letter, and of the icon with the margins.
 CHAR_WIDTH: Final = 6.6
 BOX_PADDING_WIDTH: Final = 34
+#: Where a box's text begins, from the box's top left corner to the text's baseline.
+_TEXT_OFFSET_X: Final = 9
+_TEXT_OFFSET_Y: Final = 17
+#: The space to the left of the first column, and to the right of the last.
+_SIDE_MARGIN: Final = 1.0
 
 
 class NodeGroup(Struct, frozen=True):
@@ -95,6 +100,15 @@ class Diagram(Struct, frozen=True):
     left_out: int = 0
 
 
+class _PlacedJob(NamedTuple):
+    """Where a job's box is, and the job's state, from which its edges are drawn."""
+
+    left: float
+    right: float
+    middle_y: float
+    state: JobState
+
+
 def draw_workflow_diagram(
     graph: WorkflowGraph, *, url: Callable[[NodeGroup], str], state: Callable[[str], str]
 ) -> Diagram:
@@ -113,28 +127,32 @@ def draw_workflow_diagram(
     grouped = _sort_by_parents([_group_nodes(column) for column in visible_columns], parents)
     rows = max((len(column) for column in grouped), default=0)
     boxes = []
-    positions = {}
-    x = 1.0
+    placed: dict[UUID, _PlacedJob] = {}
+    x = _SIDE_MARGIN
     for column in grouped:
         width = max(len(group.label) for group in column) * CHAR_WIDTH + BOX_PADDING_WIDTH
+        # Centre the column beside the tallest one, and each box in its row.
         top = (rows - len(column)) * ROW_HEIGHT / 2 + (ROW_HEIGHT - BOX_HEIGHT) / 2
         for number, node_group in enumerate(column):
             y = top + number * ROW_HEIGHT
+            # A box may stand for thousands of jobs, so its tooltip names only the first few.
             names = ", ".join(node.name for node in node_group.nodes[:MAX_ROWS])
             title = f"{names}: {state(node_group.state)}"
             kind = node_group.state.replace("_", "-")
             labels = (STATE_ICONS[node_group.state], node_group.label, title)
             boxes.append(make_box((x, y, width), kind, labels, url=url(node_group)))
             for node in node_group.nodes:
-                positions[node.id] = (x, y + BOX_HEIGHT / 2, width, node_group.state)
+                placed[node.id] = _PlacedJob(x, x + width, y + BOX_HEIGHT / 2, node_group.state)
         x += width + COLUMN_GAP
+    # The graph is read only up to ``MAX_NODES`` jobs, so a workflow of that size may have more.
+    may_have_unread_jobs = len(graph.nodes) == monitor.MAX_NODES
     return Diagram(
-        width=f"{x - COLUMN_GAP + 1:g}",
+        width=f"{x - COLUMN_GAP + _SIDE_MARGIN:g}",
         height=f"{rows * ROW_HEIGHT:g}",
         boxes=tuple(boxes),
-        lines=tuple(_build_edge_svg_paths(graph.edges, positions)),
-        cut=len(visible_columns) < len(columns) or len(graph.nodes) == monitor.MAX_NODES,
-        left_out=sum(map(len, visible_columns)) - len(positions),
+        lines=tuple(_build_edge_svg_paths(graph.edges, placed)),
+        cut=len(visible_columns) < len(columns) or may_have_unread_jobs,
+        left_out=sum(map(len, visible_columns)) - len(placed),
     )
 
 
@@ -171,6 +189,10 @@ def _select_visible_columns(
 
 
 def _group_nodes(column: Sequence[GraphNode]) -> list[NodeGroup]:
+    """Return at most ``MAX_ROWS`` boxes for a column's jobs.
+
+    If even the shared boxes are too many, those with the fewest jobs are left out.
+    """
     if len(column) <= MAX_ROWS:
         return [NodeGroup((node,)) for node in column]
     ungrouped = [node for node in column if node.state in FAILED_STATES][:MAX_UNGROUPED_FAILURES]
@@ -218,28 +240,40 @@ def make_box(
     title.
     """
     x, y, width = position
+    icon, label, title = labels
     return DiagramBox(
-        f"{x:g}", f"{y:g}", f"{width:g}", f"{x + 9:g}", f"{y + 17:g}", kind, *labels, url
+        x=f"{x:g}",
+        y=f"{y:g}",
+        width=f"{width:g}",
+        text_x=f"{x + _TEXT_OFFSET_X:g}",
+        text_y=f"{y + _TEXT_OFFSET_Y:g}",
+        kind=kind,
+        icon=icon,
+        label=label,
+        title=title,
+        url=url,
     )
 
 
 def _build_edge_svg_paths(
     edges: Iterable[tuple[UUID, UUID]],
-    positions: Mapping[UUID, tuple[float, float, float, JobState]],
+    placed: Mapping[UUID, _PlacedJob],
 ) -> Iterable[tuple[str, str]]:
     """Return the diagram's edges as pairs of an SVG path and a CSS class.
 
-    The class shows whether the child can run.
+    An edge is ``open``, and drawn dashed, if its child is still waiting for its parents or was
+    cancelled. An edge is left out if one of its jobs has no box.
     """
+    # The edges between the jobs of two shared boxes all have the same path, which is drawn once.
     class_by_path: dict[str, str] = {}
     for parent, child in edges:
-        if parent not in positions or child not in positions:
+        if parent not in placed or child not in placed:
             continue
-        left, from_y, width, _state = positions[parent]
-        to_x, to_y, _width, state = positions[child]
-        from_x = left + width
+        from_x, from_y = placed[parent].right, placed[parent].middle_y
+        to_x, to_y = placed[child].left, placed[child].middle_y
         middle = (from_x + to_x) / 2
         # This is a curve from the parent's right side to the child's left side.
         path = f"M{from_x:g} {from_y:g}C{middle:g} {from_y:g} {middle:g} {to_y:g} {to_x:g} {to_y:g}"
-        class_by_path[path] = "open" if state in {"awaiting", "cancelled"} else "done"
+        is_open = placed[child].state in {"awaiting", "cancelled"}
+        class_by_path[path] = "open" if is_open else "done"
     return class_by_path.items()

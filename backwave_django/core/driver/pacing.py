@@ -17,6 +17,9 @@ from backwave_django.core.bounds import (
 )
 from backwave_django.core.contract import ClaimResult
 
+#: How long the next claim waits for jobs under a strict rate to get their permits.
+_PERMIT_HEAD_START = HINT_THROTTLE_WINDOW
+
 
 class ContentionBackoff:
     """Keeps idle pumps of the same queues from all polling for each new job.
@@ -181,8 +184,10 @@ class PollScheduler:
         2. The poll has found jobs, or due jobs were withheld: wait for ``interval``.
         3. The pump is idle: wait for the current delay, which may be longer.
 
-        In the last two cases, a known due time then adjusts the result. Finally, a hint that has
-        arrived during the claim brings the poll forward, because the claim may have missed its job.
+        In the last two cases, the store may know when a job can next start. An idle pump with a
+        ``ceiling`` then sleeps until that time, even if this is longer than its delay. Any other
+        pump uses that time only to poll sooner. Finally, a hint that has arrived during the claim
+        brings the poll forward, because the claim may have missed its job.
         """
         has_jobs = bool(result.jobs)
         next_due = result.next_due
@@ -202,12 +207,14 @@ class PollScheduler:
             self._poll_again_soon(result, limit=limit, now=now)
             return
         self.poll_at = now + (self._interval if busy else self._delay_at_last_poll)
-        # Jobs that wait for a free slot must not delay those that wait for a known time.
-        next_due = result.next_opening if withheld else next_due
-        if next_due is not None:
+        # If jobs are withheld, ``next_due`` only says "now", and hides any later time. In that case
+        # ``next_opening`` has the earliest future time at which a job may be able to start, such as
+        # a due time or the end of a hold. The withheld jobs must not make the pump miss that time.
+        next_start_at = result.next_opening if withheld else next_due
+        if next_start_at is not None:
             sleeps_until_due = self._max_delay > self._interval and not busy
-            self._is_polling_for_due_time = next_due < self.poll_at
-            staggered_at = self.contention_backoff.staggered_poll_time(next_due)
+            self._is_polling_for_due_time = next_start_at < self.poll_at
+            staggered_at = self.contention_backoff.staggered_poll_time(next_start_at)
             if sleeps_until_due:
                 self.poll_at = min(max(staggered_at, now + self._interval), now + self._max_delay)
             else:
@@ -220,15 +227,19 @@ class PollScheduler:
     def _poll_again_soon(self, result: ClaimResult, *, limit: int, now: datetime) -> None:
         """Poll again at once after an empty or a full batch, and shortly after a partial one.
 
-        A claim may return fewer jobs than it could, so that these start sooner. They need the
-        interpreter for that, and so would the next claim.
+        A claim may return a partial batch early, so that those jobs start sooner. An immediate
+        second claim would undo that gain, because it would compete for the GIL with the threads
+        that are starting them.
         """
         if not 0 < len(result.jobs) < limit:
             self.poll_at = now
         elif not result.strict_rates:
             self.poll_at = now + CLAIM_COOLDOWN
-        else:  # These jobs are about to need the connection for their permits.
-            self.poll_at = now + HINT_THROTTLE_WINDOW
+        else:
+            # These jobs cannot start without permits, which the pump fetches on the connection that
+            # it also claims on. They would have to wait for any claim in flight, so the follow-up
+            # poll, if one is planned, must not come earlier either.
+            self.poll_at = now + _PERMIT_HEAD_START
             follow_up_at = self.follow_up_poll_at
             self.follow_up_poll_at = follow_up_at and max(follow_up_at, self.poll_at)
 

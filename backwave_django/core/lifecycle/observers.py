@@ -21,9 +21,11 @@ from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, Cause, Jo
 class OutcomeEvent:
     """How a job finished. Functions decorated with ``@on_outcome`` receive this.
 
-    ``attempt`` is the number of the last attempt. If the job finished without one, ``run`` is
-    ``None``. ``error_class`` and ``message`` are set if the job function failed. Long messages are
-    truncated.
+    ``attempt`` is the number of the attempt that ended the job. If the job ended while it was
+    waiting, for example because it was cancelled, ``run`` is ``None``, and ``attempt`` is the
+    number that its next attempt would have had. That is 1 for a job that never ran.
+
+    ``error_class`` and ``message`` are set if the job function failed. Long messages are truncated.
 
     >>> @backwave.on_outcome("succeeded", jobs=add)
     ... @backwave.job("note")

@@ -73,7 +73,8 @@ MAX_JOBS_SCANNED_PER_STATEMENT: Final = 20_000
 SEARCH_SECONDS: Final = 1.8
 #: How many jobs a statement searches for a text or a message.
 SEARCH_BATCH_SIZE: Final = 5_000
-#: The same in ``find_jobs``, whose statements need not fit into the time limit of a page.
+#: The same in ``find_jobs``, whose statements need not fit into the time limit of an admin page.
+#: It applies only with a ``state`` and no ``page``. Otherwise, ``find_jobs`` walks the jobs by ID.
 _UNTIMED_SEARCH_BATCH_SIZE: Final = 50_000
 
 
@@ -255,8 +256,10 @@ class MatchingJobs:
         """Return the first ``count`` selected jobs, each with the properties to count it by.
 
         ``among`` limits them to these IDs, in this order. Without it, this takes a constant number
-        of statements, except in a text search. With ``is_timed``, a slow search raises
-        ``StatementTimeout``. With ``messages``, the properties include the error message.
+        of statements, except in a text search. With ``is_timed``, such a search raises
+        ``StatementTimeout`` if it is slow. A search ``among`` given IDs has no overall time limit.
+
+        With ``messages``, the properties include the error message.
         """
         annotations = _build_count_annotations(messages=messages)
         deadline = monotonic() + TIMEOUT_SECONDS if is_timed else inf
@@ -359,8 +362,9 @@ class MatchingJobs:
         ``ids`` reads one state after another, so it misses a job that moves to a state which it has
         already read, as a retry does. This reads all states in one statement, or else walks by ID.
         """
-        # The indexes of the states begin with the queue or a time, so they narrow only these
-        # filters. A search must read each job anyway, and some filters have an index of their own.
+        # Use the single statement only if the indexes of the states narrow it down. They begin with
+        # the queue or a time, so that takes a filter on one of these. Even then, walk by ID if
+        # another filter has an index for all states, or if a search must read each job anyway.
         has_filter_on_state_index = bool(self.wanted.texts.keys() & {"queue", SINCE, UNTIL})
         has_own_index = self.wanted.segment_for_indexed_filter() is not None
         jobs: Iterable[Any]
@@ -380,7 +384,8 @@ class MatchingJobs:
 
     def _iter_jobs_by_id(self, page: PageRequest, columns: Sequence[str]) -> Iterator[Any]:
         """Yield a page's jobs, with at least ``columns``. A search may yield more than a page."""
-        rows = self._alias_sort_key().order_by("-sort_key" if page.newest_first else "sort_key")
+        order = "-sort_key" if page.newest_first else "sort_key"
+        rows = self._select_jobs_sortable_by_id().order_by(order)
         lookup = "sort_key__lt" if page.newest_first else "sort_key__gt"
         if page.after is not None:
             rows = rows.filter(**{lookup: page.after})
@@ -395,16 +400,21 @@ class MatchingJobs:
                 return
             rest = candidates.filter(**{lookup: batch[-1].pk})
 
-    def _alias_sort_key(self) -> QuerySet[Job]:
-        """Return the jobs that meet the conditions, with their ID as ``sort_key``."""
+    def _select_jobs_sortable_by_id(self) -> QuerySet[Job]:
+        """Return the jobs that meet the conditions, with their ID as ``sort_key``.
+
+        A filter such as ``owner`` has an index of its own, which finds its jobs in no useful order.
+        The query then makes the planner use that index, and sort the jobs afterwards.
+        """
         condition = self.wanted.to_q_for_state(self.wanted.state)
         segment = self.wanted.segment_for_indexed_filter()
-        # An exact job type has a segment with columns, whose index is already in the order of IDs.
-        # A segment without columns is that of a filter which should be read by its own index.
+        # The segment's ``columns`` are the order that its index provides. Only that of an exact job
+        # type has any, and that index is already in the order of IDs, so the planner needs no help.
         if segment is None or segment.columns:
             return self._visible_jobs.filter(condition).alias(sort_key=F("pk"))
-        # No index serves these two expressions. Otherwise the planner may walk the primary key, or
-        # the index of types, past the jobs of all other subjects.
+        # Hide the ID and the conditions in expressions that no index serves, which leaves only the
+        # filter's index. Otherwise the planner may walk the primary key, or the index of types,
+        # past all the jobs that the filter rejects, such as those of other owners.
         is_match = Case(When(condition, then=1), default=0)
         rows = self._visible_jobs.alias(sort_key=Coalesce("pk", "pk"), is_match=is_match)
         return rows.filter(segment.condition, is_match=1)
@@ -419,27 +429,31 @@ class MatchingJobs:
     def _iter_search_matches(
         self, rows: QuerySet[Job], segment: Segment, *, until: float = inf, **annotations: Q
     ) -> Iterator[Job]:
-        """Yield the jobs that match the search.
+        """Yield the jobs of one segment that match the search, in the segment's order.
+
+        No index serves a search, so one statement could run for very long without a match. The
+        scan therefore divides ``rows`` into ranges of ``search_batch_size`` jobs, and reads one
+        range at a time. SQL narrows each range down to *candidates*, and Python then checks those.
 
         Raises ``StatementTimeout`` once the monotonic clock has passed ``until``.
         """
         assert self._search_filter is not None
         candidates = self._search_filter.prefilter_in_sql(rows).annotate(**annotations)
-        # Only the candidates get this condition. The scan finds the end of each range in ``rows``,
+        # ``rows`` must not get this condition. The scan counts them to find where each range ends,
         # and with the condition, it could not do that from the index alone.
         candidates = candidates.filter(self._is_eligible)
-        reach = self._search_batch_size
         for _cursor, job in scan_in_bounded_ranges(
             candidates,
             [segment],
             None,
             backwards=False,
             among=rows,
-            reach=reach,
+            reach=self._search_batch_size,
             size=bounds.MAX_BATCH,
         ):
             if monotonic() > until:
                 raise StatementTimeout(TIMEOUT_SECONDS)
+            # The scan yields ``None`` between ranges, so the time is checked even without matches.
             if job is not None and self._search_filter.accepts(job):
                 yield job
 

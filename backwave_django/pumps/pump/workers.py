@@ -35,10 +35,11 @@ _CLOSE_IDLE_CONNECTIONS_SECONDS: Final = 5.0
 
 
 class Worker:
-    """What a worker does, be it a thread or the task of an async job. The pump never runs this.
+    """The code that runs on a worker thread or in an async job's task, never on the pump's thread.
 
     It keeps no state, so all workers of a pump use one instance. They call ``on_attempt_end``
-    before they tell the pump of an end.
+    before they tell the pump of an end. A pump whose jobs run on the main thread uses that to stop
+    the timer that would end a frozen process.
 
     If Backwave's own code raises, the job never stays in its slot. The attempt is reported as lost,
     or the pump stops with an error.
@@ -79,6 +80,7 @@ class Worker:
                     assignment.job.wire_name, clock() - started_at, cpu_clock() - cpu_at_start
                 )
                 self._finish_attempt(assignment, event)
+                # If the job has ignored its timeout, a new thread has taken over this one's slot.
                 if assignment.replaced:
                     return
                 # A finished assignment must not keep its job's objects alive until the next one.
@@ -98,7 +100,10 @@ class Worker:
         self._finish_attempt(assignment, event)
 
     def announce_start(self, lease_id: UUID, at: datetime) -> None:
-        """Tell the pump when a job began that had to wait for a process."""
+        """Tell the pump that a job which had to wait for its process has begun ``at`` this time.
+
+        The job's timeout counts from then, so that it does not include the wait.
+        """
         self._pump.inbox.put(AttemptBegan(lease_id=lease_id, at=at))
 
     def announce_commit(self, lease_id: UUID) -> None:
@@ -106,18 +111,23 @@ class Worker:
         self._pump.inbox.put_with_batched_wakeup(CallbacksBegan(lease_id=lease_id))
 
     def ask_for_permit(self, lease_id: UUID, _answer: PermitAnswer) -> None:
-        """Ask the pump when the function of a job under a strict rate may be called."""
+        """Ask the pump when the function of a job under a strict rate may be called.
+
+        ``_answer`` is the future that the job waits on. It need not be sent, because the pump finds
+        it in the job's assignment.
+        """
         self._pump.inbox.put(PermitsWanted(lease_ids=(lease_id,)))
 
     def halt_pump(self, error: BaseException) -> None:
         """Make the pump stop with ``error``."""
         self._pump.worker_error = error
-        self._pump.inbox.put(Ticked())
+        self._pump.inbox.put(Ticked())  # This only wakes the pump, which then finds the error.
 
     def _wait_for_assignment(self) -> Assignment | None:
         """Wait for the next job, or for ``None``, which ends the thread.
 
-        The thread's database connections are closed while it is idle.
+        If none comes within a few seconds, the thread closes its database connections, and then
+        waits without a time limit.
         """
         try:
             return self._work_queue.take(seconds=_CLOSE_IDLE_CONNECTIONS_SECONDS)
@@ -133,15 +143,20 @@ class Worker:
         message = "%s: lost the attempt of job %s (%s) because of an unexpected error"
         logger.error(message, self._pump.name, job.job_id, job.wire_name, exc_info=error)
         assert assignment.config is not None, "a pump has claimed the job"
+        # The error may have come before the job began. The attempt then counts from its claim.
         claimed_at = job.expires_at - assignment.config.lease_duration
         return AttemptLost(lease_id=job.lease_id, started_at=assignment.began_at or claimed_at)
 
     def _finish_attempt(self, assignment: Assignment, event: AttemptEnded) -> None:
+        """Take the attempt off the pump's list of running jobs, and send the pump ``event``."""
         if self._on_attempt_end is not None:
             self._on_attempt_end()
         assignment.has_ended = True
+        # If the attempt was asked to stop, or its process has died, its outcome may lack a stack
+        # and a log. The pump adds those from the assignment when it records the outcome.
         if assignment.signals.cancel_reason or isinstance(event, _PROCESS_DEATHS):
             self._pump.evidence.keep(assignment)
-        assignment.tasks = None  # They refer back to it.
+        # An async job's tasks refer back to the assignment, so break that reference cycle.
+        assignment.tasks = None
         self._pump.assignments.remove(assignment)
         self._pump.inbox.put_with_batched_wakeup(event)

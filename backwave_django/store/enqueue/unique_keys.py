@@ -6,6 +6,22 @@ in ``unique_live``, a unique column. If an unfinished job has the key, the inser
 an uncommitted job has it, the insert waits. When the holders turn out to have changed, the enqueue
 uses the new holder, or rolls back and reads again. ``_deduplicate_and_insert`` has these steps.
 
+A new job is a *duplicate* if a holder blocks its key. The enqueue then returns the holder instead.
+The new job's *policy*, which is its ``if_duplicate``, says which jobs block the key:
+
+========================  =============================  ====================================
+Policy                    An unfinished job blocks it    An ended job blocks it
+========================  =============================  ====================================
+``allow``                 yes                            never
+``allow_after_failure``   yes                            if it has succeeded
+``reject_after_failure``  yes                            if it is the newest, and has failed
+``reject``                yes                            always
+``replace``               unless it can be replaced      never
+========================  =============================  ====================================
+
+To *replace* a holder is to cancel it and take its key. That is possible only if it has never run,
+and no job waits for it. For ``wait`` and ``supersede``, see ``lines.py`` and ``supersede.py``.
+
 To avoid deadlocks, all code first locks the rows of holders by ID, and then takes keys in sorted
 order. A second try must therefore release all locks of the first. Two deadlocks remain:
 
@@ -16,7 +32,8 @@ order. A second try must therefore release all locks of the first. Two deadlocks
   deadlock.
 
 A *stopping* holder is running, but was asked to stop. A new job may take its key, and then waits
-for it as its *successor*. In names, ``live`` means the unfinished holders.
+for it as its *successor*. The two form a *line*, so even a job under ``replace`` can be in one. In
+names, ``live`` means the unfinished holders.
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -49,7 +66,9 @@ from backwave_django.store.sql.steps import chunked_statement
 class _UnfinishedHolderRow(NamedTuple):
     """An unfinished job with a unique key.
 
-    ``is_awaited`` means that it has children, or a place in a line that it must keep.
+    ``is_awaited`` means that it must not be replaced, because it has children, or has been waiting
+    in a line. A job under ``replace`` gets into a line when it takes the key of a stopping job.
+    That does not count, because its replacement can wait there instead.
     """
 
     unique_live: str
@@ -206,32 +225,43 @@ def _deduplicate_and_insert(
     database = session.database
     executor = session.executor
 
-    # 1. Read the holders, and lock those that are about to lose their keys. ``locked`` has the
-    # stored jobs that may be replaced. Only MySQL locks keys themselves, as in ``locked_keys``.
-    replacing = sorted_unique_keys(job for job in jobs if job.if_duplicate is IfDuplicate.REPLACE)
-    locked_keys = database.lock_unique_key_holders(executor, replacing, started=False)
-    fallbacks = [replace(job, unique_key=key) for job in jobs for key in list_fallback_keys(job)]
-    candidates = [*jobs, *fallbacks]
-    live, locked = _read_holders_and_lock_replaceable(session, candidates, last_try=last_try)
+    # 1. Read the holders, and lock those that are about to lose their keys.
+    keys_to_replace = sorted_unique_keys(
+        job for job in jobs if job.if_duplicate is IfDuplicate.REPLACE
+    )
+    # Only MySQL locks anything here. A holder that has started cannot be replaced, so it needs no
+    # lock. Step 3 locks the remaining keys.
+    locked_keys = database.lock_unique_key_holders(executor, keys_to_replace, started=False)
+    # An earlier job may have found its key held by another type or owner, when it was too late to
+    # raise. It then got a *fallback key*, which adds its type to the key: see ``fallback_keys.py``.
+    # To find such jobs too, look up a copy of each new job under each of its fallback keys.
+    fallback_copies = [
+        replace(job, unique_key=key) for job in jobs for key in list_fallback_keys(job)
+    ]
+    to_look_up = [*jobs, *fallback_copies]
+    live, replaceable_ids = _read_holders_and_lock_replaceable(
+        session, to_look_up, last_try=last_try
+    )
     stopping = _lock_stopping_holders(session, live, last_try=last_try)
-    ended = _read_ended_jobs_blocking_keys(session, candidates)
-    # After a clash with another type or owner, a job may have got a *fallback key*. While such a
-    # job holds or blocks that key, new jobs of its type use it too, so start again with it.
-    if moved := {
+    ended = _read_ended_jobs_blocking_keys(session, to_look_up)
+    # While a fallback key has a holder, new jobs must use that key too, or they would not be
+    # deduplicated against the holder. So start again, with those copies in place of their jobs.
+    if copies_with_holder := {
         job.id: job
-        for job in fallbacks
+        for job in fallback_copies
         if job.unique_key in live or (job.unique_key, job.if_duplicate) in ended
     }:
-        jobs = [moved.get(job.id, job) for job in jobs]
+        jobs = [copies_with_holder.get(job.id, job) for job in jobs]
         return _deduplicate_and_insert(session, jobs, awaited, clock=clock, last_try=last_try)
 
     # 2. Decide, and free the keys that change hands.
     plan = _plan_batch(jobs, live=live, ended=ended, stopping=stopping, awaited=awaited)
     predecessors = _take_keys_of_stopping_jobs(session, plan, live=live, stopping=stopping)
     superseded = Ending.cancellation(Cause.SUPERSEDED)
-    finish_jobs(session, dict.fromkeys(sorted(locked & plan.replaced), superseded), now=clock)
+    replaced_holders = sorted(replaceable_ids & plan.replaced)
+    finish_jobs(session, dict.fromkeys(replaced_holders, superseded), now=clock)
     # The other replaced jobs belong to this batch, and are inserted as already cancelled.
-    replaced = plan.replaced - locked
+    replaced = plan.replaced - replaceable_ids
 
     # 3. Insert. A job is a duplicate after all if another transaction has used its key since step
     # 1. ``late`` maps such a job to that holder. An unfinished holder makes the insert skip our
@@ -295,6 +325,8 @@ def _plan_batch(
             holder = ended.get((key, policy))
         elif policy is IfDuplicate.REPLACE and holder.is_replaceable and holder.id not in protected:
             plan.replaced.add(holder.id)
+            # A holder with ``even_if_closed=True`` is *marked*, which exempts it from the closing
+            # of its owner. The job that does its work instead must keep that exemption.
             new = take_over_mark(job, exemption=holder.exemption)
             holder = None
         if holder is None:
@@ -358,7 +390,8 @@ def _take_keys_of_stopping_jobs(
     ahead = {key: job for key, job in stopping.items() if key in plan.winners}
     if ahead:
         session.executor.execute(RELEASE_UNIQUE_KEYS, {"jobs": sorted(ahead.values())})
-    # A new job that replaces a job in a line takes its place, behind the same predecessor.
+    # A replaced holder may itself be waiting in a line, typically because it once took the key of a
+    # stopping job. The new job takes its place, and waits for the same predecessor.
     in_line = {holder.id for holder in live.values() if holder.state is JobState.AWAITING}
     if replaced := sorted(plan.replaced & in_line):
         positions = session.executor.fetch(SELECT_LINE_POSITIONS, {"jobs": replaced})
