@@ -71,24 +71,23 @@ def insert_in_producer_span(
 def add_creation_span(job: NewJob) -> NewJob:
     """Return a schedule's new job with the trace context of a new span.
 
-    If the span fails, this logs the error and returns ``job`` unchanged. An error from getting the
-    tracer propagates.
+    If tracing fails, this logs the error and returns ``job`` unchanged.
     """
-    tracer = get_tracer()
-    if tracer is None:
-        return job
-    initial_attributes = build_span_attributes("create", [job])
-    initial_attributes |= {
-        "messaging.message.id": str(job.id),
-        "backwave.schedule": job.schedule or "",
-    }
     try:
+        tracer = get_tracer()
+        if tracer is None:
+            return job
+        initial_attributes = build_span_attributes("create", [job])
+        initial_attributes |= {
+            "messaging.message.id": str(job.id),
+            "backwave.schedule": job.schedule or "",
+        }
         name = f"create {job.queue}"
         with tracer.start_as_current_span(
             name, kind=SpanKind.PRODUCER, attributes=initial_attributes
         ):
             return replace(job, trace=current_traceparent())
-    except Exception:  # a project's sampler must not halt a pump
+    except Exception:  # a project's provider or sampler must not halt a pump
         logger.exception("could not trace a job of schedule %s", job.schedule)
         return job
 

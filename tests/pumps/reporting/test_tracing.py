@@ -21,6 +21,7 @@ from backwave_django.models import Job
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.reporting.tracing import TracingObserver
 from backwave_django.store import default_store
+from backwave_django.telemetry import add_creation_span
 from tests.support.factories import ScheduleFactory
 from tests.support.pumps.attempts import AttemptHarness, build_leased_job, temporary_job_type
 from tests.support.pumps.running import RunningNode
@@ -100,6 +101,17 @@ def test_jobs_succeed_although_a_sampler_is_broken(monkeypatch, caplog):
         event = AttemptHarness(observers=(TracingObserver(group="test"),)).run(job)
     assert isinstance(event, AttemptSucceeded)
     assert "could not trace an attempt" in caplog.text
+
+
+def test_job_of_a_schedule_is_kept_although_the_provider_is_broken(monkeypatch, caplog):
+    class Broken(TracerProvider):
+        def get_tracer(self, *_args, **_options):
+            raise LookupError("not configured")
+
+    monkeypatch.setattr("opentelemetry.trace._TRACER_PROVIDER", Broken(shutdown_on_exit=False))
+    job = charge.s("1").new_job()
+    assert add_creation_span(job) == job
+    assert "could not trace a job of schedule" in caplog.text
 
 
 @pytest.mark.django_db(transaction=True)
