@@ -145,7 +145,11 @@ def test_each_tenant_has_its_own_saved_schedules_and_a_shared_hold_is_logged(chi
 @pytest.mark.parametrize("recipe", ["ours", "by hand"])
 def test_unique_key_of_another_tenant_is_refused_and_costs_no_job(child_environ, recipe):
     seen, log = told(child_environ, "colliding", RECIPE=recipe)
-    assert seen == {"acme": ["first"], "globex": ["own"], "public": ["public"]}, log
+    assert seen == {
+        "acme": ["first", "in line"],
+        "globex": ["in line", "own"],
+        "public": ["public"],
+    }, log
 
 
 @pytest.mark.cost("long")

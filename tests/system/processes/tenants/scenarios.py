@@ -298,6 +298,9 @@ def colliding(tenants):
         child.options(unique="globex:receipt:1", if_duplicate="allow_after_failure").enqueue("own")
         gathering = gather_receipt.enqueue()
     assert waiting.history().arguments == {"name": "three"}
+    for schema in ("acme", "globex"):
+        with tenant_context(tenants[schema]):
+            child.options(unique="line", if_duplicate="wait").enqueue("in line")
     shared = child.options(unique="report", if_duplicate="reject")
     assert shared.enqueue("public").id == shared.enqueue("again").id
     with request_ids.applied("another request"):
