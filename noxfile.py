@@ -1,6 +1,7 @@
 """The steps of CI, of the long tier and of the matrix. ``.ci/run`` installs nox and runs them.
 
-Each step has an environment of its own, so steps can run alone or side by side.
+Each step installs what it needs, so it can run alone. CI's steps share one environment, and the
+others each have their own.
 """
 
 import os
@@ -9,6 +10,7 @@ import shlex
 import shutil
 import sys
 import tempfile
+import zlib
 from pathlib import Path
 
 import nox
@@ -71,6 +73,20 @@ def install(session: nox.Session, *requirements: str, extras: str = "dev") -> No
     lock = Path(session.virtualenv.location) / "lock.txt"
     lock.write_text(re.sub(rf"(?im)^({named})(-binary|-core)?==.*", "", LOCK.read_text()))
     session.install("-c", str(lock), "-e", f".[{extras}]", "pip", *requirements)
+
+
+def use_shared_environment(session: nox.Session) -> None:
+    """Switch to the environment that CI's steps share, so that each library is compiled once."""
+    # With other requirements, the steps get a new environment, which has no leftover packages.
+    requirements = LOCK.read_bytes() + (ROOT / "pyproject.toml").read_bytes()
+    folder = ROOT / ".nox" / f"shared-{PYTHON}-{zlib.crc32(requirements):08x}"
+    if not folder.exists():
+        session.run_install("uv", "venv", "--python", f"{session.bin}/python", str(folder))
+    # nox has no option for this. It finds programs by the location, and uv reads the variables.
+    session.virtualenv.location = session.env["VIRTUAL_ENV"] = str(folder)
+    session.env["UV_PYTHON"] = str(folder)
+    site_packages = folder / "lib" / f"python{PYTHON}" / "site-packages"
+    shutil.copy2(ROOT / "tests" / "support" / "quick_gc.py", site_packages / "sitecustomize.py")
 
 
 def install_with_programs(session: nox.Session, *requirements: str, database: str) -> None:
@@ -147,6 +163,7 @@ def follow_readme(session: nox.Session, heading: str, *arguments: str) -> str:
 @nox.session(python=PYTHON, tags=["first"])
 def lint(session: nox.Session) -> None:
     """Check the format, the linter's rules and the layers, and look for dead code."""
+    use_shared_environment(session)
     install(session)
     session.run("ruff", "format", "--check", ".")
     session.run("ruff", "check", ".")
@@ -157,6 +174,7 @@ def lint(session: nox.Session) -> None:
 @nox.session(python=PYTHON, tags=["first"])
 def types(session: nox.Session) -> None:
     """Check the types of the source, and of the public API as a user's code sees it."""
+    use_shared_environment(session)
     install(session)
     session.run("mypy")
     session.run("mypy", "tests/system/typing/public_api.py")
@@ -166,6 +184,7 @@ def types(session: nox.Session) -> None:
 @nox.session(python=PYTHON, tags=["first"])
 def package(session: nox.Session) -> None:
     """Build the package, and check that no migration is missing."""
+    use_shared_environment(session)
     install(session)
     session.run("python", "testproject/manage.py", "makemigrations", "--check", "--dry-run")
     session.run("python", ".ci/release.py")
@@ -201,9 +220,8 @@ def readme(session: nox.Session) -> None:
 @nox.parametrize("database", ON_EACH_DATABASE)
 def ci(session: nox.Session, database: str) -> None:
     """Run the ci tier on one database."""
+    use_shared_environment(session)
     install_with_programs(session, database=database)
-    site_packages = Path(session.virtualenv.location) / f"lib/python{PYTHON}/site-packages"
-    shutil.copy(ROOT / "tests/support/quick_gc.py", site_packages / "sitecustomize.py")
     run_process_tests(session, "--tier=ci", f"--database={database}")
 
 
@@ -220,6 +238,7 @@ def long(session: nox.Session, database: str) -> None:
 @nox.session(python=PYTHON, tags=["first"])
 def coverage(session: nox.Session) -> None:
     """Check that the core's own tests take each of its branches."""
+    use_shared_environment(session)
     install(session)
     session.posargs.clear()  # A rerun of only the failed tests would miss most branches.
     run_tests(
@@ -234,7 +253,8 @@ def coverage(session: nox.Session) -> None:
 @nox.session(python=PYTHON, tags=["ci"])
 def oldest(session: nox.Session) -> None:
     """Test the store on PostgreSQL 15, the oldest version that Django supports."""
-    install(session, extras="test")
+    use_shared_environment(session)
+    install(session)
     use_server(session, "postgresql=15")
     store = (*STORE, "--ignore=tests/store/plans", "--quick")  # The matrix reads the plans.
     run_tests(session, "--database=postgresql", *store)
