@@ -3,7 +3,6 @@
 Without it that is SQLite, in a fresh file. ``python -m tests`` makes a run on each database.
 """
 
-import gc
 import logging
 import os
 import shutil
@@ -56,11 +55,6 @@ def pytest_configure() -> None:
         if hasattr(signal, name) and signal.getsignal(getattr(signal, name)) is signal.SIG_IGN:
             # A handler, unlike SIG_IGN, is not passed on to the programs that a test starts.
             signal.signal(getattr(signal, name), lambda *_: None)
-
-
-def pytest_collection_finish() -> None:
-    """Spare the garbage collector the modules and the collected tests, which live to the end."""
-    gc.freeze()
 
 
 @pytest.fixture(scope="session")

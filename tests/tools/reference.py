@@ -10,6 +10,7 @@ from argparse import SUPPRESS, Action, ArgumentParser
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import fields
+from functools import cache
 from importlib import import_module
 
 import django
@@ -223,6 +224,7 @@ def permission_list() -> str:
     return "\n".join((f"- To view: {', '.join(f'`{code}`' for code in views)}", *lines))
 
 
+@cache
 def check_list() -> str:
     """Return a list of the system checks with their messages."""
     from backwave_django.checks.settings import _describe_unserved_queues  # noqa: PLC0415 - after setup

@@ -70,6 +70,7 @@ def test_every_command_and_file_of_the_tutorial_works(tmp_path: Path, target: st
     unwanted = {"DATABASE_URL", "DJANGO_SETTINGS_MODULE", "PYTHONPATH", "VIRTUAL_ENV"}
     environ = {key: value for key, value in os.environ.items() if key not in unwanted}
     environ["BACKWAVE_CHECKOUT"] = build(target, tmp_path / "dist")
+    environ["PIP_COMPILE"] = "0"  # The tutorial imports only a small part of Django's modules.
     said = []
     for kind, block in FENCE.findall(PAGE.read_text(encoding="utf-8")):
         if kind == "python":

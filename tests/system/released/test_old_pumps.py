@@ -75,14 +75,19 @@ def runner(database_url, tmp_path):
     options = "?transaction_mode=IMMEDIATE&timeout=20" if connection.vendor == "sqlite" else ""
     environ = {"DATABASE_URL": database_url + options, "DJANGO_SETTINGS_MODULE": "keeper.settings"}
     runner = ProcessRunner(environ=os.environ | environ, directory=tmp_path)
-    call_command("migrate", "backwave", "zero", verbosity=0)
     yield runner
     runner.close()
     print(runner.logs())  # noqa: T201 - shown with a failure
+
+
+@pytest.fixture
+def without_tables(database_url):
+    call_command("migrate", "backwave", "zero", verbosity=0)
+    yield
     call_command("migrate", verbosity=0)
 
 
-def test_previous_release_has_other_code_than_this_tree(tmp_path):
+def test_previous_release_has_other_code_than_this_tree():
     def sources(root):
         paths = (root / "backwave_django").rglob("*.py")
         return {path.relative_to(root): path.read_bytes() for path in paths}
@@ -97,7 +102,7 @@ def test_missing_history_is_an_error(monkeypatch, tmp_path):
 
 
 @pytest.mark.database(each=True)
-def test_old_pump_works_during_and_after_the_migrations(runner, tmp_path):
+def test_old_pump_works_during_and_after_the_migrations(without_tables, runner):
     def start(code, *arguments):  # -P keeps this checkout, the working directory, off the path.
         path = os.pathsep.join(map(str, (code, HERE / "project")))
         return runner.start(sys.executable, "-P", *arguments, environ={"PYTHONPATH": path})
@@ -128,14 +133,13 @@ def test_old_pump_works_during_and_after_the_migrations(runner, tmp_path):
 
 
 @pytest.mark.database(each=True)
-def test_old_processes_honour_a_restart_and_run_a_resumed_workflow(runner, tmp_path):
+def test_old_processes_honour_a_restart_and_run_a_resumed_workflow(runner):
     path = (unpack(PREVIOUS_RELEASE), HERE / "project")
     environ = {"PYTHONPATH": os.pathsep.join(map(str, path))}
 
     def start_old(*arguments):
         return runner.start(sys.executable, "-P", *arguments, environ=environ)
 
-    call_command("migrate", verbosity=0)
     assert start_old("-c", START_WORKFLOWS).wait() == 0
     failing, resumed = (WorkflowHandle(row.pk) for row in Workflow.objects.order_by("name"))
     resumed.cancel(actor="ada")
@@ -163,8 +167,7 @@ def test_old_pump_runs_the_jobs_of_a_batch_alone_beside_a_new_one(runner, tmp_pa
 
     calls = tmp_path / "calls"
     (tmp_path / "batch_jobs.py").write_text(BATCH_JOBS)
-    old = unpack(PREVIOUS_RELEASE)
-    call_command("migrate", verbosity=0)
+    old = unpack("2.1.0")  # This is the last release without batches.
     pumps = [start(code, "-m", "django", "runpumps") for code in (old, ROOT)]
     runner.until(lambda: Pump.objects.count() == 2)
     assert start(ROOT, "-c", ENQUEUE_ITEMS).wait() == 0
@@ -208,7 +211,6 @@ class Installation:
 
 @pytest.fixture(params=["upgrade", "rollback"])
 def installation(request, runner, tmp_path):
-    call_command("migrate", verbosity=0)
     connection.close()
     versions = [unpack(PREVIOUS_RELEASE), ROOT]
     if request.param == "rollback":

@@ -53,6 +53,14 @@ def marks_on_servers(release, *, oldest):
     return [] if release in {oldest, last_release()} else [pytest.mark.cost("long")]
 
 
+@pytest.fixture(scope="module")
+def sqlite_snapshots(tmp_path_factory, testrun_uid):
+    """A folder for empty databases at each release's schema. All workers of a run share it."""
+    folder = tmp_path_factory.getbasetemp().parent / f"snapshots-{testrun_uid}"
+    folder.mkdir(exist_ok=True)
+    return folder
+
+
 @pytest.mark.cost("slow")
 @pytest.mark.parametrize(
     ("vendor", "release"),
@@ -73,11 +81,12 @@ def marks_on_servers(release, *, oldest):
 )
 def test_data_opens_whole_and_unfinished_jobs_end(release, vendor, tmp_path, request):
     data = HERE / "data" / f"{release}.json"
-    url = None
     if vendor == "postgresql":
         server = request.getfixturevalue("postgres_server")
-        url = server.create_database("release_" + re.sub(r"\W", "_", release))
-    run_keeper_module("upgrade", folder=tmp_path, url=url, RELEASE=release)
+        options = {"url": server.create_database("release_" + re.sub(r"\W", "_", release))}
+    else:
+        options = {"SQLITE_SNAPSHOTS": str(request.getfixturevalue("sqlite_snapshots"))}
+    run_keeper_module("upgrade", folder=tmp_path, RELEASE=release, **options)
     # Released migrations still make the tables that they made then.
     assert (tmp_path / "schema.txt").read_text() == data.with_suffix(f".{vendor}.txt").read_text()
 

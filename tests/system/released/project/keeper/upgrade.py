@@ -33,12 +33,32 @@ CAUSES = (
 
 def migrate_as_released(name):
     """Apply the migrations up to ``name`` one by one, as a release did. Return its models."""
+    snapshots = os.environ.get("SQLITE_SNAPSHOTS")
+    if snapshots:
+        restore_latest_snapshot(Path(snapshots), until=name)
     executor, target = MigrationExecutor(connection), ("backwave", name)
     # Django 5.2 cannot migrate an empty database to a migration that a squashed one replaces.
     executor.loader.replace_migrations = False
     executor.loader.build_graph()
     executor.migrate([target])
+    if snapshots:
+        save_snapshot(Path(snapshots), name=name)
     return executor.loader.project_state([target]).apps
+
+
+def restore_latest_snapshot(folder, *, until):
+    """Begin with a database that another test has migrated part of the way, to save time."""
+    earlier = [path for path in folder.glob("*.sqlite3") if path.stem <= until]
+    if earlier:
+        connection.close()
+        max(earlier).copy(connection.settings_dict["NAME"])
+
+
+def save_snapshot(folder, *, name):
+    """Save the database, which has no jobs yet. Other processes see all of the file or nothing."""
+    unfinished = folder / f"{os.getpid()}.tmp"
+    Path(connection.settings_dict["NAME"]).copy(unfinished)
+    unfinished.replace(folder / f"{name}.sqlite3")
 
 
 def load(data):
