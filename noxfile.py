@@ -4,6 +4,7 @@ Each step installs what it needs, so it can run alone. CI's steps share one envi
 others each have their own.
 """
 
+import fcntl
 import os
 import re
 import shlex
@@ -21,6 +22,7 @@ import machine  # noqa: E402 - found through the line above
 from steps import LOGS, folder_of  # noqa: E402
 
 LOCK = ROOT / ".ci" / "lock.txt"
+QUICK_GC = ROOT / "tests" / "support" / "quick_gc.py"
 PROJECT = nox.project.load_toml(ROOT / "pyproject.toml")["project"]
 PYTHON = (ROOT / ".python-version").read_text().strip()
 NEXT = f"3.{int(PYTHON.removeprefix('3.')) + 1}"
@@ -52,6 +54,10 @@ ON_EACH_DATABASE = [nox.param(name, id=name) for name in ("sqlite", "postgresql"
 SERVERS = {"postgresql": "postgresql=16", "mysql": "mysql-server=8.4"}
 CORES = os.cpu_count() or 2
 STORE = ("tests/system/conformance", "tests/store")
+#: These tests never wait for a real clock, so they may run at the lowest priority.
+SIMULATED = ("tests/core", "tests/system/simulation")
+#: A step that is tagged "idle" uses one process, which may get no CPU time for minutes.
+IN_IDLE_TIME = ("-n0", "--timeout=0")
 CELERY_POOLS = "tests/system/processes/features/test_celery_pools.py"
 MAINTENANCE_COSTS = "tests/store/plans/test_maintenance_costs.py"
 #: What is tried before its release: the packages that leave the lock file, and the tests to run.
@@ -76,17 +82,23 @@ def install(session: nox.Session, *requirements: str, extras: str = "dev") -> No
 
 
 def use_shared_environment(session: nox.Session) -> None:
-    """Switch to the environment that CI's steps share, so that each library is compiled once."""
-    # With other requirements, the steps get a new environment, which has no leftover packages.
-    requirements = LOCK.read_bytes() + (ROOT / "pyproject.toml").read_bytes()
-    folder = ROOT / ".nox" / f"shared-{PYTHON}-{zlib.crc32(requirements):08x}"
-    if not folder.exists():
-        session.run_install("uv", "venv", "--python", f"{session.bin}/python", str(folder))
+    """Switch to the environment that CI's steps share, so that each library is compiled once.
+
+    The first step installs it. If one of its sources changes, the steps get a new one.
+    """
+    sources = (ROOT / ".python-version", ROOT / "pyproject.toml", LOCK, QUICK_GC)
+    checksum = zlib.crc32(b"".join(path.read_bytes() for path in sources))
+    folder, python = ROOT / ".nox" / f"shared-{checksum:08x}", f"{session.bin}/python"
     # nox has no option for this. It finds programs by the location, and uv reads the variables.
-    session.virtualenv.location = session.env["VIRTUAL_ENV"] = str(folder)
-    session.env["UV_PYTHON"] = str(folder)
-    site_packages = folder / "lib" / f"python{PYTHON}" / "site-packages"
-    shutil.copy2(ROOT / "tests" / "support" / "quick_gc.py", site_packages / "sitecustomize.py")
+    session.virtualenv.location = str(folder)
+    session.env.update(VIRTUAL_ENV=str(folder), UV_PYTHON=str(folder))
+    last_file = folder / "lib" / f"python{PYTHON}" / "site-packages" / "sitecustomize.py"
+    with (ROOT / ".nox" / "shared.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)  # Steps may start at the same time.
+        if not last_file.exists():
+            session.run_install("uv", "venv", "--clear", "--python", python, str(folder))
+            install(session)
+            QUICK_GC.copy(last_file)
 
 
 def install_with_programs(session: nox.Session, *requirements: str, database: str) -> None:
@@ -164,7 +176,6 @@ def follow_readme(session: nox.Session, heading: str, *arguments: str) -> str:
 def lint(session: nox.Session) -> None:
     """Check the format, the linter's rules and the layers, and look for dead code."""
     use_shared_environment(session)
-    install(session)
     session.run("ruff", "format", "--check", ".")
     session.run("ruff", "check", ".")
     session.run("lint-imports")
@@ -175,7 +186,6 @@ def lint(session: nox.Session) -> None:
 def types(session: nox.Session) -> None:
     """Check the types of the source, and of the public API as a user's code sees it."""
     use_shared_environment(session)
-    install(session)
     session.run("mypy")
     session.run("mypy", "tests/system/typing/public_api.py")
     session.run("python", "-m", "tests.tools.check_example_types")
@@ -185,7 +195,6 @@ def types(session: nox.Session) -> None:
 def package(session: nox.Session) -> None:
     """Build the package, and check that no migration is missing."""
     use_shared_environment(session)
-    install(session)
     session.run("python", "testproject/manage.py", "makemigrations", "--check", "--dry-run")
     session.run("python", ".ci/release.py")
 
@@ -219,10 +228,22 @@ def readme(session: nox.Session) -> None:
 @nox.session(python=PYTHON, tags=["ci"])
 @nox.parametrize("database", ON_EACH_DATABASE)
 def ci(session: nox.Session, database: str) -> None:
-    """Run the ci tier on one database."""
+    """Run the ci tier on one database. The step ``simulated`` runs the rest of it."""
     use_shared_environment(session)
-    install_with_programs(session, database=database)
-    run_process_tests(session, "--tier=ci", f"--database={database}")
+    machine.install_from_debian(PROGRAMS)
+    if database == "mariadb":
+        machine.install_from_debian(MARIADB)
+        session.install("-c", str(LOCK), *PROJECT["optional-dependencies"]["mysql"])
+    # Tests without a database run beside those on SQLite, so only that run leaves any out.
+    ignored = [f"--ignore={path}" for path in SIMULATED if database == "sqlite"]
+    run_process_tests(session, "--tier=ci", f"--database={database}", *ignored)
+
+
+@nox.session(python=PYTHON, tags=["ci", "idle"])
+def simulated(session: nox.Session) -> None:
+    """Run the ci tier's tests of the core, and its simulations."""
+    use_shared_environment(session)
+    run_tests(session, *IN_IDLE_TIME, "--database=sqlite", "--tier=ci", *SIMULATED)
 
 
 @nox.session(python=PYTHON, tags=["long"])
@@ -235,14 +256,14 @@ def long(session: nox.Session, database: str) -> None:
     run_process_tests(session, "--tier=long", f"--database={database}")
 
 
-@nox.session(python=PYTHON, tags=["first"])
+@nox.session(python=PYTHON, tags=["ci", "idle"])
 def coverage(session: nox.Session) -> None:
     """Check that the core's own tests take each of its branches."""
     use_shared_environment(session)
-    install(session)
     session.posargs.clear()  # A rerun of only the failed tests would miss most branches.
     run_tests(
         session,
+        *IN_IDLE_TIME,
         *("--database=sqlite", "--tier=everyday", "-k", "core or conf.py or memory"),
         *("--cov=backwave_django/core", "--cov-branch", "--cov-fail-under=100"),
         *("--cov-report=term-missing:skip-covered", "tests/core", "tests/conf/test_conf.py"),
@@ -254,7 +275,6 @@ def coverage(session: nox.Session) -> None:
 def oldest(session: nox.Session) -> None:
     """Test the store on PostgreSQL 15, the oldest version that Django supports."""
     use_shared_environment(session)
-    install(session)
     use_server(session, "postgresql=15")
     store = (*STORE, "--ignore=tests/store/plans", "--quick")  # The matrix reads the plans.
     run_tests(session, "--database=postgresql", *store)

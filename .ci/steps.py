@@ -1,7 +1,8 @@
 """Runs steps of ``noxfile.py``, keeps their logs, and ends with a table of their times.
 
 The quick steps, tagged "first", leave a core idle, so the step tagged "background" runs beside
-them. If they pass, the other steps follow one by one.
+them. If they pass, the other steps follow one by one. Many of their tests wait for a timeout or a
+lease, so the steps tagged "idle" run beside them at the lowest priority, and use the spare time.
 
 The results are saved after each step, so that ``.ci/run failed`` can resume the run.
 """
@@ -63,9 +64,14 @@ def main(arguments: list[str]) -> int:
             may_continue = all(run(step) for step in steps if "first" in step.tags)
         for future in background:
             future.result()
-        for step in steps:
-            if may_continue and "background" not in step.tags:
-                run(step)
+        if may_continue:
+            with ThreadPoolExecutor() as pool:
+                idle = [pool.submit(run, step) for step in steps if "idle" in step.tags]
+                for step in steps:
+                    if {"background", "idle"}.isdisjoint(step.tags):
+                        run(step)
+            for future in idle:
+                future.result()
     finally:
         _save(steps)
         _print_table(steps, elapsed=time.perf_counter() - began)
@@ -93,6 +99,8 @@ def _run(step: Step, options: Sequence[str], *, is_rerun: bool) -> None:
     with _LOCK:  # These may install programs.
         python = step.python and machine.find_python(step.python)
         wrapper = machine.without_fsync() if "ci" in step.tags else []
+    if "idle" in step.tags:
+        wrapper = ["nice", "-n", "19", *wrapper]
     # nox looks for its Python on the PATH, and otherwise downloads it.
     if python:
         path = os.pathsep.join([str(Path(python).parent), path])
