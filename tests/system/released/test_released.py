@@ -54,9 +54,10 @@ def marks_on_servers(release, *, oldest):
 
 
 @pytest.fixture(scope="module")
-def sqlite_snapshots(tmp_path_factory, testrun_uid):
+def sqlite_snapshots(tmp_path_factory, worker_id):
     """A folder for empty databases at each release's schema. All workers of a run share it."""
-    folder = tmp_path_factory.getbasetemp().parent / f"snapshots-{testrun_uid}"
+    base = tmp_path_factory.getbasetemp()
+    folder = (base if worker_id == "master" else base.parent) / "snapshots"
     folder.mkdir(exist_ok=True)
     return folder
 

@@ -57,6 +57,7 @@ def restore_latest_snapshot(folder, *, until):
 def save_snapshot(folder, *, name):
     """Save the database, which has no jobs yet. Other processes see all of the file or nothing."""
     unfinished = folder / f"{os.getpid()}.tmp"
+    connection.close()  # This moves any write-ahead log into the file.
     Path(connection.settings_dict["NAME"]).copy(unfinished)
     unfinished.replace(folder / f"{name}.sqlite3")
 
