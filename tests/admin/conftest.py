@@ -1,9 +1,7 @@
 """Fixtures that log in users with given permissions, and the markup checks for every page."""
 
-import re
 from collections.abc import Callable
 from datetime import timedelta
-from functools import lru_cache
 from html.parser import HTMLParser
 from typing import Any
 
@@ -25,43 +23,36 @@ from tests.support.factories import (
 )
 
 VIEW_PERMISSIONS = ("view_job", "view_queue", "view_pump", "view_operatoraction")
-#: Matches up to the first ``>`` that is not in the quoted value of an attribute.
-START_TAG = re.compile(r"""<[a-zA-Z](?:[^>=]+|=\s*"[^"]*"|=\s*'[^']*'|=)*+>""")
 
 
-class StartTag(HTMLParser):
-    """One start tag, with what a strict content security policy or a screen reader would reject."""
+class MarkupChecker(HTMLParser):
+    """Collects markup that a strict content security policy or a screen reader would reject."""
 
-    def __init__(self, text: str) -> None:
+    def __init__(self) -> None:
         super().__init__()
-        self.name = ""
         self.refused: list[str] = []
-        self.feed(text)
+        self.tables = self.captions = 0
 
     def handle_starttag(self, tag: str, attrs: list[tuple[str, str | None]]) -> None:
-        self.name = tag
         names = dict(attrs)
         inline = tag == "style" or (tag == "script" and "src" not in names)
         handlers = [name for name in names if name == "style" or name.startswith("on")]
         if inline or handlers:
             self.refused.append(f"<{tag}> {handlers}")
+        self.tables += tag == "table"
+        self.captions += tag == "caption"
         if tag == "th" and "scope" not in names:
             self.refused.append("<th> without scope")
-
-
-#: The tests check thousands of pages, which have most of their tags in common.
-parse_start_tag = lru_cache(maxsize=10_000)(StartTag)
 
 
 def checked_html(response: Any) -> str:
     """Return a response's HTML, after asserting that it has status 200 and valid markup."""
     assert response.status_code == 200, response
     text: str = response.content.decode()
-    tags = [parse_start_tag(each) for each in START_TAG.findall(text)]
-    assert [problem for tag in tags for problem in tag.refused] == []
-    names = [tag.name for tag in tags]
-    assert "" not in names, "a start tag could not be parsed"
-    assert names.count("table") == names.count("caption")
+    page = MarkupChecker()
+    page.feed(text)
+    assert page.refused == []
+    assert page.tables == page.captions
     return text
 
 
