@@ -1,7 +1,7 @@
 """The steps of CI, of the long tier and of the matrix. ``.ci/run`` installs nox and runs them.
 
-Each step installs what it needs, so it can run alone. CI's steps share one environment, and the
-others each have their own.
+Each step installs what it needs, so it can run alone. CI's steps share one environment, except
+``readme``, which must start with none. All other steps have their own.
 """
 
 import fcntl
