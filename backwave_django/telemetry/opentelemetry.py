@@ -15,7 +15,7 @@ lazy from opentelemetry.trace import Span, SpanKind, StatusCode, Tracer, TracerP
 lazy from opentelemetry.trace.propagation import tracecontext
 
 from backwave_django.core.lifecycle.job import EnqueueResult, LeasedJob, NewJob
-from backwave_django.logs import SafeLogger
+from backwave_django.logs import SafeLogger, warn_once
 
 logger = SafeLogger("backwave.job")
 
@@ -25,12 +25,19 @@ _QUEUE_ATTRIBUTE: Final = "messaging.destination.name"
 
 
 def get_tracer() -> Tracer | None:
-    """Return the tracer, or ``None`` if this process has not set up OpenTelemetry."""
+    """Return the tracer, or ``None`` if this process has no working provider of OpenTelemetry."""
     api = sys.modules.get("opentelemetry.trace")
     if api is None:
         return None  # any setup of it imports this module
-    provider = api.get_tracer_provider()
-    return None if isinstance(provider, api.ProxyTracerProvider) else _get_cached_tracer(provider)
+    try:
+        provider = api.get_tracer_provider()
+        if isinstance(provider, api.ProxyTracerProvider):
+            return None
+        return _get_cached_tracer(provider)
+    except Exception as error:  # a project's provider must not fail an enqueue or halt a pump
+        # Django would email an error, and sending that email may enqueue a job. So only warn.
+        warn_once("jobs are not traced, because OpenTelemetry's provider raised %s", repr(error))
+        return None
 
 
 @lru_cache(maxsize=1)
@@ -73,10 +80,10 @@ def add_creation_span(job: NewJob) -> NewJob:
 
     If tracing fails, this logs the error and returns ``job`` unchanged.
     """
+    tracer = get_tracer()
+    if tracer is None:
+        return job
     try:
-        tracer = get_tracer()
-        if tracer is None:
-            return job
         initial_attributes = build_span_attributes("create", [job])
         initial_attributes |= {
             "messaging.message.id": str(job.id),
@@ -87,7 +94,7 @@ def add_creation_span(job: NewJob) -> NewJob:
             name, kind=SpanKind.PRODUCER, attributes=initial_attributes
         ):
             return replace(job, trace=current_traceparent())
-    except Exception:  # a project's provider or sampler must not halt a pump
+    except Exception:  # a project's sampler must not halt a pump
         logger.exception("could not trace a job of schedule %s", job.schedule)
         return job
 

@@ -17,11 +17,12 @@ from backwave_django.core.driver.commands import CancelReason
 from backwave_django.core.driver.events import AttemptSucceeded
 from backwave_django.jobs.observers import ObserverRegistry, observers
 from backwave_django.jobs.validators import build_actor
+from backwave_django.logs import warn_once
 from backwave_django.models import Job
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.reporting.tracing import TracingObserver
 from backwave_django.store import default_store
-from backwave_django.telemetry import add_creation_span
+from backwave_django.telemetry import add_creation_span, list_active_libraries
 from tests.support.factories import ScheduleFactory
 from tests.support.pumps.attempts import AttemptHarness, build_leased_job, temporary_job_type
 from tests.support.pumps.running import RunningNode
@@ -103,15 +104,32 @@ def test_jobs_succeed_although_a_sampler_is_broken(monkeypatch, caplog):
     assert "could not trace an attempt" in caplog.text
 
 
-def test_job_of_a_schedule_is_kept_although_the_provider_is_broken(monkeypatch, caplog):
+@pytest.fixture
+def broken_provider(monkeypatch):
     class Broken(TracerProvider):
         def get_tracer(self, *_args, **_options):
             raise LookupError("not configured")
 
     monkeypatch.setattr("opentelemetry.trace._TRACER_PROVIDER", Broken(shutdown_on_exit=False))
+    warn_once.cache_clear()
+
+
+def test_job_of_a_schedule_is_kept_although_the_provider_is_broken(broken_provider, caplog):
     job = charge.s("1").new_job()
     assert add_creation_span(job) == job
-    assert "could not trace a job of schedule" in caplog.text
+    assert "not configured" in caplog.text
+
+
+@pytest.mark.django_db
+def test_jobs_are_enqueued_with_one_warning_if_the_provider_is_broken(broken_provider, caplog):
+    charge.enqueue("1")
+    charge.enqueue("2")
+    assert list(Job.objects.values_list("trace", flat=True)) == [None, None]
+    assert caplog.text.count("not configured") == 1
+
+
+def test_broken_provider_counts_as_not_set_up(broken_provider):
+    assert "OpenTelemetry" not in list_active_libraries()
 
 
 @pytest.mark.django_db(transaction=True)
