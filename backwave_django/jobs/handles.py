@@ -12,6 +12,7 @@ caller has read the state in which the job ended.
 import asyncio
 import builtins
 import threading
+import time
 from collections.abc import Coroutine, Iterable, Iterator, Mapping
 from datetime import datetime
 from typing import Any, Final, Self, overload
@@ -772,6 +773,7 @@ def _poll_until_finished(handle: JobHandle | WorkflowHandle, timeout: Duration) 
     subject = f"{'job' if isinstance(handle, JobHandle) else 'workflow'} {handle.id}"
     max_wait = as_timeout(timeout, option="timeout")
     remaining_seconds = max_wait.total_seconds()
+    ends_at = time.perf_counter() + remaining_seconds
     pause = _FIRST_POLL_SECONDS
     # Only a test ``Harness`` sets ``advance``, which runs jobs over virtual time instead of
     # waiting.
@@ -782,6 +784,8 @@ def _poll_until_finished(handle: JobHandle | WorkflowHandle, timeout: Duration) 
         advance(max_wait, has_finished)
         remaining_seconds = 0
     while not has_finished():
+        # The clock includes the reads. The pauses are counted too, because a test may freeze it.
+        remaining_seconds = min(remaining_seconds, ends_at - time.perf_counter())
         if remaining_seconds <= 0:
             state = handle.state if isinstance(handle, JobHandle) else handle.status
             waited = format_exact_duration(max_wait)

@@ -2,6 +2,7 @@
 
 import asyncio
 import threading
+import time
 from datetime import timedelta
 from typing import Any
 from uuid import UUID
@@ -191,6 +192,34 @@ def test_waiting_ends_in_time(timeout, lasted):
         WaitTimeout, match=f"job {handle.id} has not finished after {lasted}: it is scheduled"
     ):
         handle.wait(timeout)
+
+
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize("is_workflow", [False, True])
+def test_slow_reads_count_against_the_timeout(monkeypatch, is_workflow, is_async):
+    handle = backwave.chain(send.s(1)).enqueue() if is_workflow else send.enqueue(1)
+    refresh = type(handle).refresh
+    read_seconds = []
+
+    def refresh_slowly(self):
+        read_seconds.append(0.4)
+        return refresh(self)
+
+    monkeypatch.setattr(type(handle), "refresh", refresh_slowly)
+    monkeypatch.setattr(time, "perf_counter", lambda: sum(read_seconds))
+    wait = async_to_sync(handle.await_) if is_async else handle.wait
+    with pytest.raises(WaitTimeout):
+        wait(1)
+    assert len(read_seconds) == 3
+
+
+@pytest.mark.django_db(transaction=True)
+def test_waiting_ends_although_a_test_has_frozen_the_clock(monkeypatch):
+    handle = send.enqueue(1)
+    monkeypatch.setattr(time, "perf_counter", lambda: 0.0)
+    with pytest.raises(WaitTimeout):
+        handle.wait(0.05)
 
 
 @pytest.mark.django_db(transaction=True)
