@@ -501,17 +501,19 @@ def schedule_backlog_warnings(wire_name: str) -> Iterator[str]:
     """Yield a warning if a schedule would keep enqueueing jobs of a type during its pause.
 
     A schedule with ``no_overlap`` builds no backlog, because it skips its runs while one job waits.
-    Saved schedules may be many, so only one of each shape is checked.
+    Saved schedules may be many, so only the shapes of this type are searched.
     """
-    using = get_config().database
-    unsaved = Schedule.objects.using(using).filter(shape="", wire_name=wire_name)
-    unsaved = unsaved.exclude(end_at__isnull=False, next_at=None)  # These have reached their end.
-    for row in (*unsaved, *iter_one_schedule_per_call_kind(using=using)):
-        is_active = row.enabled and row.retired_at is None
-        if row.wire_name == wire_name and is_active and not row.no_overlap:
-            text = _(
-                "Schedules of this type, such as %(schedule)s, keep enqueueing jobs. All of them "
-                "run when the pause ends, unless you pause those schedules too."
-            )
-            yield text % {"schedule": row.name}
-            return
+    first_names = [first.name for first in list_schedule_shapes(using=get_config().database)]
+    first_of_type = _schedule_queryset().filter(name__in=first_names, wire_name=wire_name)
+    shapes = first_of_type.values_list("shape", flat=True)
+    # A schedule that is not saved has an empty shape.
+    of_type = _schedule_queryset().filter(shape__in=["", *shapes], wire_name=wire_name)
+    enqueueing = of_type.filter(IS_ACTIVE_SCHEDULE, no_overlap=False)
+    not_ended = enqueueing.exclude(end_at__isnull=False, next_at=None)
+    name = not_ended.order_by("shape", "name").values_list("name", flat=True).first()
+    if name is not None:
+        text = _(
+            "Schedules of this type, such as %(schedule)s, keep enqueueing jobs. All of them "
+            "run when the pause ends, unless you pause those schedules too."
+        )
+        yield text % {"schedule": name}

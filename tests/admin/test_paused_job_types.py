@@ -10,12 +10,12 @@ from django.utils import timezone
 
 import backwave_django as backwave
 from backwave_django import monitor, operations
-from backwave_django.models import Job, OperatorAction
+from backwave_django.models import Job, OperatorAction, Schedule
 from backwave_django.models.queue import JobTypePause
 from backwave_django.store import default_store
 from backwave_django.testing import Harness
 from tests.admin.conftest import VIEW_PERMISSIONS, checked_html, confirm_action, flash_messages
-from tests.support.builders import ACTOR
+from tests.support.builders import ACTOR, T0
 from tests.support.factories import (
     AttemptCountFactory,
     FailureGroupFactory,
@@ -195,6 +195,28 @@ def test_pause_warns_of_a_schedule_whose_jobs_would_pile_up(login_with):
     warning = "such as hourly-export, keep enqueueing jobs"
     assert warning in checked_html(login_with(*OPERATOR).get(PAUSE))
     assert warning in run("backwave_pause", "--type", NAME)
+
+
+@pytest.mark.parametrize(
+    "harmless",
+    [{"enabled": False}, {"no_overlap": True}, {"end_at": T0, "next_at": None}],
+    ids=["paused", "no_overlap", "ended"],
+)
+def test_pause_warns_of_a_saved_schedule_behind_a_harmless_one(harmless):
+    backwave.save_schedule("first", every=3600, job=export)
+    Schedule.objects.update(**harmless)
+    backwave.save_schedule(
+        "second", every=3600, job=export, end_at=timezone.now() + timedelta(days=7)
+    )
+    assert "such as second, keep enqueueing jobs" in run("backwave_pause", "--type", NAME)
+
+
+def test_pause_warns_of_no_schedule_that_is_paused_or_of_another_type():
+    backwave.save_schedule("export", every=3600, job=export)
+    Schedule.objects.update(enabled=False)
+    backwave.save_schedule("saved-mail", every=3600, job=mail)
+    ScheduleFactory.create(name="hourly-mail", wire_name=mail.wire_name)
+    assert "keep enqueueing jobs" not in run("backwave_pause", "--type", NAME)
 
 
 def test_queue_needs_no_pump_for_paused_jobs():
