@@ -74,8 +74,8 @@ def _raise_if_parent_is_foreign(parents: set[UUID]) -> None:
         public = [{name: tenants.public_schema()} for name in tenant_tags()]
         foreign = other_tenants_job_ids(pk__in=parents, tags__has_any_keys=list(tenant_tags()))
         in_public = [other_tenants_job_ids(pk__in=foreign, tags__contains=tags) for tags in public]
-        if foreign.difference(*in_public):
-            raise UnknownParent(sorted(foreign))
+        if refused := foreign.difference(*in_public):
+            raise UnknownParent(sorted(refused))
 
 
 def _pair_with_existing_jobs(

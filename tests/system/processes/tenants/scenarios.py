@@ -310,9 +310,20 @@ def colliding(tenants):
         for context in (schema_context(schema), tenant_context(tenants[schema])):
             with context, pytest.raises(backwave.InvalidOption, match="another tenant's job"):
                 call.enqueue("crossing")
+    refused = find_refused_parents(tenants, foreign=first)
+    assert refused == (first.id,), refused
     drain()
     assert "another tenant's job" in Job.objects.get(pk=gathering.id).outcomes.get().message
     return read_group_names("acme", "globex", "public")
+
+
+def find_refused_parents(tenants, *, foreign):
+    """A tenant names a job of another tenant as a parent, and one of the public schema."""
+    with tenant_context(tenants["public"]):
+        allowed = who.enqueue()
+    with tenant_context(tenants["globex"]), pytest.raises(backwave.UnknownParent) as refusal:
+        child.options(after=[allowed, foreign]).enqueue("refused")
+    return refusal.value.missing
 
 
 def committing(tenants):
