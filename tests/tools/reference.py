@@ -48,7 +48,7 @@ CHECK_MEANINGS = {
     "I044": "Your Celery queue named `default` merges with Celery's default queue.",
     "W002": 'SQLite is not set up for multiple threads, and can fail with "database is locked".',
     "W005": "Django's connection pool allows fewer connections than a group's jobs may need.",
-    "W011": "A backend in `TASKS` lists a queue that no group serves.",
+    "W011": "A backend in `TASKS` allows a queue that no group serves.",
     "W040": "Backwave is not tested with your version of Celery.",
     "E114": "A Celery app uses `backwave://`, but Django's settings do not name it.",
     "W045": "`CELERY_BROKER_URL` is `backwave://`, but Celery sends its tasks to another broker.",

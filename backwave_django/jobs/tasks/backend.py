@@ -233,8 +233,12 @@ class BackwaveBackend(BaseTaskBackend):
             )
         served_queues = self.queues if conf.get_setting_problems() else conf.get_config().queues
         for queue in sorted(self.queues - served_queues):
+            hint = f'Add "{queue}" to the QUEUES of a group in BACKWAVE["GROUPS"].'
+            if self._queues is None:
+                source = f"{setting_path} has no QUEUES, so it allows {queue!r}"
+                hint += f' Or list only served queues in {setting_path}["QUEUES"].'
+            else:
+                source = f'{setting_path}["QUEUES"] has {queue!r}'
             yield checks.Warning(
-                f'{setting_path}["QUEUES"] has {queue!r}, but no group serves this queue.',
-                hint=f'Add "{queue}" to the QUEUES of a group in BACKWAVE["GROUPS"].',
-                id="backwave.W011",
+                f"{source}, but no group serves this queue.", hint=hint, id="backwave.W011"
             )

@@ -39,6 +39,14 @@ def test_a_queue_that_no_group_serves_is_a_warning():
     assert 'Add "nowhere" to the QUEUES of a group' in said["backwave.W011"]
 
 
+def test_an_unserved_default_queue_is_not_blamed_on_a_missing_setting(settings):
+    settings.BACKWAVE = {"GROUPS": {"night": {"QUEUES": ["night"]}}}
+    warning = found()["backwave.W011"]
+    assert warning.startswith("""TASKS["default"] has no QUEUES, so it allows 'default', but""")
+    assert 'list only served queues in TASKS["default"]["QUEUES"]' in warning
+    assert found(QUEUES=["night"]) == {}
+
+
 def test_a_missing_app_is_an_error(monkeypatch):
     monkeypatch.setattr(apps, "is_installed", lambda _name: False)
     assert list(found()) == ["backwave.E041"]
