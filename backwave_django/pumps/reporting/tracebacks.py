@@ -135,19 +135,30 @@ def truncate_middle(text: str, *, maximum: int) -> str:
     """Return ``text`` shortened to ``maximum`` characters by cutting out its middle."""
     if len(text) <= maximum:
         return text
-    return _join_head_and_tail(text, text, missing=len(text) - maximum, maximum=maximum)
+    return _join_head_and_tail(text, text, excess=len(text) - maximum, maximum=maximum)
 
 
-def _join_head_and_tail(begin: str, end: str, *, missing: int, maximum: int) -> str:
-    """Join the start of ``begin`` and the end of ``end``.
+def _join_head_and_tail(begin: str, end: str, *, excess: int, maximum: int) -> str:
+    """Join the start of ``begin`` and the end of ``end``, of a text that is ``excess`` too long.
 
-    The result has ``maximum`` characters. A notice in the middle says that ``missing`` were cut,
-    and the start gets two thirds of the remaining space.
+    The result has ``maximum`` characters. A notice in the middle says how many were cut, and the
+    start gets two thirds of the remaining space.
     """
-    notice = f"\n... {missing:,} characters cut ...\n"
+    notice = _build_cut_notice(excess)
     head = (maximum - len(notice)) * 2 // 3
     tail = maximum - len(notice) - head
     return f"{begin[:head]}{notice}{end[-tail:]}"
+
+
+def _build_cut_notice(excess: int) -> str:
+    """Return the notice for a cut of ``excess`` characters, and of those that it displaces."""
+    displaced = 0
+    # Counting the displaced characters may add a digit, which displaces one more.
+    while True:
+        notice = f"\n... {excess + displaced:,} characters cut ...\n"
+        if len(notice) == displaced:
+            return notice
+        displaced = len(notice)
 
 
 def _truncate_and_escape(text: str, *, maximum: int) -> str:
@@ -158,7 +169,7 @@ def _truncate_and_escape(text: str, *, maximum: int) -> str:
     # Only the two ends can be kept, so the middle of a huge text is never escaped.
     begin = make_storable(text[:maximum])
     end = make_storable(text[-maximum:])
-    return _join_head_and_tail(begin, end, missing=len(text) - maximum, maximum=maximum)
+    return _join_head_and_tail(begin, end, excess=len(text) - maximum, maximum=maximum)
 
 
 def _safe_error_message(error: BaseException) -> str:

@@ -361,7 +361,8 @@ def test_the_end_of_a_long_message_is_kept(bench):
     message = bench.run(raises, "long text with an end").failure.message
     assert len(message) <= MAX_MESSAGE_CHARS
     assert message.endswith("the end")
-    assert f"{5_000_007 - MAX_MESSAGE_CHARS:,} characters cut" in message
+    head, notice, tail = message.split("\n")
+    assert notice == f"... {5_000_007 - len(head) - len(tail):,} characters cut ..."
 
 
 @backwave.job("attempts.logs_odd")

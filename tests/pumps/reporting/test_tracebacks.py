@@ -1,4 +1,4 @@
-"""Tracebacks, wherever the package is installed."""
+"""Tracebacks: how they are shortened, and that they are the same wherever the package is."""
 
 import os
 import subprocess
@@ -6,6 +6,7 @@ import sys
 
 import pytest
 
+from backwave_django.pumps.reporting.tracebacks import truncate_middle
 from tests.support.paths import ROOT
 
 PROGRAM = """
@@ -30,3 +31,11 @@ def test_failure_is_the_same_under_a_symlink(tmp_path):
     )
     assert linked == direct
     assert b"tracebacks.py" not in linked
+
+
+def test_notice_counts_every_character_that_was_cut():
+    # In this range, the number gains digits and a comma, which lengthen the notice itself.
+    for length in range(101, 1_200):
+        shortened = truncate_middle("x" * length, maximum=100)
+        assert len(shortened) == 100
+        assert f"... {length - shortened.count('x'):,} characters cut ..." in shortened
