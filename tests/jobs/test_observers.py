@@ -8,14 +8,19 @@ import pytest
 from django.db import transaction
 
 import backwave_django as backwave
+from backwave_django.core.driver.events import AttemptLost
+from backwave_django.core.driver.verdicts import decide_outcome
 from backwave_django.core.lifecycle.observers import EndedJob
+from backwave_django.core.lifecycle.retries import RetryPolicies
 from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.jobs.observers import ObserverRegistry, observers
 from backwave_django.jobs.payload.codec import decode, encode
 from backwave_django.jobs.tags import OBSERVED_JOB_TAG
-from backwave_django.models import Job
+from backwave_django.models import FailureGroup, Job
 from backwave_django.operations.trial_requeues import REQUEUE_REMAINING_JOB_TYPE
+from backwave_django.store import default_store
 from backwave_django.testing import Harness
+from tests.support.builders import PUMP, claim_request
 
 ONCE = backwave.Retry(max_attempts=1)
 EVENTS: list[backwave.OutcomeEvent] = []
@@ -60,6 +65,21 @@ def harness(db):
 
 def jobs_of(wire_name):
     return Job.objects.filter(wire_name=wire_name)
+
+
+def test_loss_is_the_same_failure_whether_its_pump_reports_it_or_dies(harness):
+    pay = backwave.job("observed.pay_once", at_most_once=True)(lambda: None)
+    pay.enqueue()
+    pay.enqueue()
+    store, now = default_store(), harness.now
+    retries = RetryPolicies(at_most_once=frozenset({pay.wire_name}))
+    reported, _unreported = store.claim(claim_request(retries=retries), now=now).jobs
+    loss = AttemptLost(lease_id=reported.lease_id, started_at=now)
+    store.report([decide_outcome(loss, job=reported, signalled=None, now=now)], now=now)
+    store.expire_dead_pump_leases(pumps=[PUMP], now=now)
+    harness.run_until_idle()
+    assert [event.error_class for event in EVENTS] == ["backwave_django.JobLost"] * 2
+    assert list(FailureGroup.objects.values_list("fingerprint", flat=True)) == ["lost"]
 
 
 def test_a_dead_letter_runs_its_observers_once_each(harness):

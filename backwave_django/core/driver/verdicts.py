@@ -8,6 +8,7 @@ from backwave_django.core.driver.commands import CancelReason
 from backwave_django.core.lifecycle.crashes import (
     LostAttempt,
     NextState,
+    describe_loss,
     next_state_after_crash,
     next_state_after_loss,
 )
@@ -149,13 +150,11 @@ def outcome_for_process_death(
         )
         return _add_failure(outcome, event.failure, plan)
     loss = LostAttempt(job.job_id, job.due_at, job.lost, job.at_most_once, job.retry)
-    return _build_outcome_finishing_now(
-        job,
-        next_state_after_loss(loss, now=now),
-        event.started_at,
-        kind=OutcomeKind.LAPSED,
-        now=now,
+    next_state = next_state_after_loss(loss, now=now)
+    outcome = _build_outcome_finishing_now(
+        job, next_state, event.started_at, kind=OutcomeKind.LAPSED, now=now
     )
+    return outcome._replace(failure=describe_loss(next_state))
 
 
 def outcome_for_release(

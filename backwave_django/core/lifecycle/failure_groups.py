@@ -21,7 +21,7 @@ class KnownFailure(NamedTuple):
 def failure_fingerprint(outcome: Outcome) -> str | None:
     """Return the fingerprint of a failure, or ``None`` if the outcome is not a failure.
 
-    Where nothing was raised, as after a lost process, the fingerprint is the outcome's kind.
+    If the failure has none, as after a timeout, the fingerprint is the outcome's kind.
     """
     if outcome.kind not in FAILURE_KINDS and not (outcome.is_interruption and outcome.failure):
         return None

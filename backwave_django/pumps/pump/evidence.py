@@ -15,7 +15,7 @@ from typing import Final
 from uuid import UUID
 
 from backwave_django.conf import get_config
-from backwave_django.core.lifecycle.outcomes import LOST_ATTEMPT_FAILURE, Outcome, OutcomeKind
+from backwave_django.core.lifecycle.outcomes import Outcome, OutcomeKind
 from backwave_django.core.lifecycle.stacks import StackSample, add_stack
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.attempts.sampling import sample_if_due
@@ -124,11 +124,6 @@ class EvidenceCollector:
             return outcome
         failure = outcome.failure
         sample = assignment.timeout_sample or assignment.sample
-        # A lapsed outcome is that of a lost attempt. It needs a failure to which the stack can be
-        # added. An empty fingerprint makes the store use the outcome's kind, as it does without a
-        # failure. So these losses stay in one failure group, whether or not they have a sample.
-        if sample and outcome.kind is OutcomeKind.LAPSED:
-            failure = failure or LOST_ATTEMPT_FAILURE._replace(fingerprint="")
         return outcome._replace(
             failure=failure and add_stack(failure, sample), log=outcome.log or assignment.read_log()
         )

@@ -10,7 +10,7 @@ from backwave_django.core.lifecycle.crashes import (
     ProcessKind,
     next_state_after_loss,
 )
-from backwave_django.core.lifecycle.outcomes import Failure, OutcomeKind
+from backwave_django.core.lifecycle.outcomes import LOST_ATTEMPT_FAILURE, Failure, OutcomeKind
 from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.core.lifecycle.states import Cause, JobState
 from tests.support.core.drivers import (
@@ -80,7 +80,8 @@ def test_process_that_ended_together_with_others_is_a_loss():
     driver = started_driver(job(1, lost=1), pool_size=1)
     event = e.AttemptLost(lease_id=lease(1), started_at=T0)
     outcome = reported_outcome(driver.step(event, now=at(1)))
-    assert (outcome.kind, outcome.due_at, outcome.failure) == (OutcomeKind.LAPSED, T0, None)
+    assert (outcome.kind, outcome.due_at) == (OutcomeKind.LAPSED, T0)
+    assert outcome.failure == LOST_ATTEMPT_FAILURE
 
 
 def begun(driver, *jobs, now=T0):
