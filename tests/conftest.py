@@ -3,6 +3,7 @@
 Without it that is SQLite, in a fresh file. ``python -m tests`` makes a run on each database.
 """
 
+import gc
 import logging
 import os
 import shutil
@@ -18,12 +19,12 @@ from django.conf import settings
 from django.contrib.contenttypes.models import ContentType
 from django.db import connection
 from django.test import TransactionTestCase, override_settings
-from hypothesis import HealthCheck
+from hypothesis import HealthCheck, find
 from hypothesis import settings as hypothesis_settings
+from hypothesis.strategies import none
 from pytest_django import DjangoDbBlocker
 
 from backwave_django.checks import declarations as declaration_checks
-from backwave_django.jobs.observers import observers
 from backwave_django.monitor import error_texts
 from testproject.devpostgres import PrivatePostgres
 from tests.support.declarations import Declarations
@@ -55,6 +56,13 @@ def pytest_configure() -> None:
         if hasattr(signal, name) and signal.getsignal(getattr(signal, name)) is signal.SIG_IGN:
             # A handler, unlike SIG_IGN, is not passed on to the programs that a test starts.
             signal.signal(getattr(signal, name), lambda *_: None)
+
+
+def pytest_collection_finish() -> None:
+    """Spare the garbage collector the modules and tests, which live as long as the process."""
+    # Hypothesis asks the collector who holds its random generator, so it must make that one first.
+    find(none(), lambda _: True, settings=hypothesis_settings(database=None))
+    gc.freeze()
 
 
 @pytest.fixture(scope="session")
@@ -103,14 +111,9 @@ def _flushed_quickly() -> Iterator[None]:
 
 
 @pytest.fixture(autouse=True)
-def _fresh_content_types() -> None:
-    """Forget the content types of earlier tests, whose rows may have been rolled back."""
+def _fresh_caches() -> None:
+    """Forget the content types and masked errors of earlier tests, whose IDs are used again."""
     ContentType.objects.clear_cache()
-
-
-@pytest.fixture(autouse=True)
-def _fresh_error_texts() -> None:
-    """Forget the masked errors of earlier tests, whose attempts' IDs are used again."""
     error_texts._cache.clear()
 
 
@@ -221,8 +224,10 @@ def _isolation_checked_as_on_linux():
 
 @pytest.fixture(autouse=True)
 def _snapshot_declarations(request: pytest.FixtureRequest) -> None:
-    """Note the job types, observers and schedules, so that a test's own can be forgotten."""
-    request.node.stash[_DECLARATIONS] = Declarations()
+    """Hide what other test files declare, and prepare to forget what this test declares."""
+    declarations = request.node.stash[_DECLARATIONS] = Declarations()
+    if not request.node.get_closest_marker("all_declarations"):
+        declarations.hide_unrelated(request.node.getparent(pytest.Module).obj.__name__)
 
 
 @pytest.hookimpl(wrapper=True)
@@ -234,9 +239,3 @@ def pytest_runtest_teardown(item: pytest.Item) -> Iterator[None]:
         if _DECLARATIONS in item.stash:
             item.stash[_DECLARATIONS].restore()
             del item.stash[_DECLARATIONS]
-
-
-@pytest.fixture
-def without_observers(monkeypatch):
-    """Leave out the observers that other test modules declare, which cost statements."""
-    monkeypatch.setattr(observers, "_states", frozenset())

@@ -26,8 +26,6 @@ from tests.support.builders import (
 )
 from tests.support.store.reads import Recorder, visited
 
-pytestmark = pytest.mark.usefixtures("without_observers")
-
 
 @backwave.job("costs.nothing")
 def nothing():

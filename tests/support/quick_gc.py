@@ -11,5 +11,5 @@ reach the sample projects that never import that package.
 import atexit
 import gc
 
-gc.set_threshold(100_000)
+gc.set_threshold(300_000)
 atexit.register(gc.freeze)

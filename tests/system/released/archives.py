@@ -7,6 +7,7 @@ use it.
 import json
 import shutil
 import subprocess
+from functools import cache
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -25,6 +26,7 @@ CONTENTS = ("backwave_django", "testproject", "tests", ":!tests/**/released/**")
 EXPORTS = ROOT / "build" / "releases"
 
 
+@cache
 def last_release() -> str:
     """Return the release whose data was recorded last."""
     recorded = (Path(__file__).parent / "data").glob("*.json")
