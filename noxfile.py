@@ -55,7 +55,12 @@ SERVERS = {"postgresql": "postgresql=16", "mysql": "mysql-server=8.4"}
 CORES = os.cpu_count() or 2
 STORE = ("tests/system/conformance", "tests/store")
 #: These tests never wait for a real clock, so they may run at the lowest priority.
-SIMULATED = ("tests/core", "tests/system/simulation")
+UNTIMED = (
+    "tests/core",
+    "tests/system/released/test_released.py",
+    "tests/system/released/test_squash.py",
+    "tests/system/simulation",
+)
 #: A step that is tagged "idle" uses one process, which may get no CPU time for minutes.
 IN_IDLE_TIME = ("-n0", "--timeout=0")
 CELERY_POOLS = "tests/system/processes/features/test_celery_pools.py"
@@ -228,22 +233,22 @@ def readme(session: nox.Session) -> None:
 @nox.session(python=PYTHON, tags=["ci"])
 @nox.parametrize("database", ON_EACH_DATABASE)
 def ci(session: nox.Session, database: str) -> None:
-    """Run the ci tier on one database. The step ``simulated`` runs the rest of it."""
+    """Run the ci tier on one database. The step ``untimed`` runs the rest of it."""
     use_shared_environment(session)
     machine.install_from_debian(PROGRAMS)
     if database == "mariadb":
         machine.install_from_debian(MARIADB)
         session.install("-c", str(LOCK), *PROJECT["optional-dependencies"]["mysql"])
     # Tests without a database run beside those on SQLite, so only that run leaves any out.
-    ignored = [f"--ignore={path}" for path in SIMULATED if database == "sqlite"]
+    ignored = [f"--ignore={path}" for path in UNTIMED if database == "sqlite"]
     run_process_tests(session, "--tier=ci", f"--database={database}", *ignored)
 
 
 @nox.session(python=PYTHON, tags=["ci", "idle"])
-def simulated(session: nox.Session) -> None:
-    """Run the ci tier's tests of the core, and its simulations."""
+def untimed(session: nox.Session) -> None:
+    """Run those of the ci tier's tests on SQLite that may take any time, such as simulations."""
     use_shared_environment(session)
-    run_tests(session, *IN_IDLE_TIME, "--database=sqlite", "--tier=ci", *SIMULATED)
+    run_tests(session, *IN_IDLE_TIME, "--database=sqlite", "--tier=ci", *UNTIMED)
 
 
 @nox.session(python=PYTHON, tags=["long"])

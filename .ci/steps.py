@@ -16,7 +16,7 @@ import sys
 import threading
 import time
 from collections.abc import Sequence
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
@@ -61,17 +61,15 @@ def main(arguments: list[str]) -> int:
     try:
         with ThreadPoolExecutor() as pool:
             background = [pool.submit(run, step) for step in steps if "background" in step.tags]
-            may_continue = all(run(step) for step in steps if "first" in step.tags)
-        for future in background:
-            future.result()
-        if may_continue:
-            with ThreadPoolExecutor() as pool:
+            idle = []
+            if all(run(step) for step in steps if "first" in step.tags):
                 idle = [pool.submit(run, step) for step in steps if "idle" in step.tags]
+                wait(background)
                 for step in steps:
                     if {"background", "idle"}.isdisjoint(step.tags):
                         run(step)
-            for future in idle:
-                future.result()
+        for future in (*background, *idle):
+            future.result()
     finally:
         _save(steps)
         _print_table(steps, elapsed=time.perf_counter() - began)
