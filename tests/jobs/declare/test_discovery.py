@@ -5,6 +5,7 @@ import subprocess
 import sys
 import textwrap
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import pytest
 
@@ -311,7 +312,14 @@ def test_foreign_key_that_the_database_clears_gets_no_warning(project):
     assert "orders.Export.job: (backwave.W081)" not in answer.stderr
 
 
-def test_job_uses_a_process_pool_and_leaves_no_folder(project, tmp_path):
+@pytest.fixture
+def temporary():
+    """A folder for sockets, whose paths may have only 107 bytes. ``tmp_path`` can be too long."""
+    with TemporaryDirectory() as folder:
+        yield Path(folder)
+
+
+def test_job_uses_a_process_pool_and_leaves_no_folder(project, temporary):
     jobs = """
     import multiprocessing
     from concurrent.futures import ProcessPoolExecutor
@@ -327,8 +335,6 @@ def test_job_uses_a_process_pool_and_leaves_no_folder(project, tmp_path):
         with ProcessPoolExecutor(1, initializer=django.setup) as executor:
             return sum(executor.map(square, [3, 4]))
     """
-    temporary = tmp_path / "tmp"
-    temporary.mkdir()
     more = f"""
 import os
 os.environ["TMPDIR"] = {str(temporary)!r}
