@@ -10,6 +10,11 @@ reach the sample projects that never import that package.
 
 import atexit
 import gc
+import os
 
-gc.set_threshold(300_000)
+#: Set this for a process whose memory is watched, because waiting garbage would look like a leak.
+USUAL_GC_VARIABLE = "TEST_USUAL_GC"
+
+if USUAL_GC_VARIABLE not in os.environ:
+    gc.set_threshold(300_000)
 atexit.register(gc.freeze)

@@ -9,6 +9,7 @@ from pathlib import Path
 from django.db.models import Count
 
 from backwave_django.models import Job
+from tests.support.quick_gc import USUAL_GC_VARIABLE
 from tests.system.processes.app import jobs as field_jobs
 from tests.system.processes.app.ledger import Ledger, now
 from tests.system.processes.faults import jobs
@@ -46,7 +47,7 @@ RETENTION = dict.fromkeys(
 
 def run(directory: Path, *, seconds: float, pool_type: str) -> int:
     """Soak for this long, and print a report. Return 0 if nothing grows or gets lost."""
-    runner = FaultRunner(environ=os.environ, directory=directory)
+    runner = FaultRunner(environ=os.environ | {USUAL_GC_VARIABLE: "1"}, directory=directory)
     try:
         return _run_soak(runner, Ledger(directory / "ledger"), seconds=seconds, pool_type=pool_type)
     finally:
