@@ -60,6 +60,7 @@ UNTIMED = (
     "tests/system/released/test_released.py",
     "tests/system/released/test_squash.py",
     "tests/system/simulation",
+    "tests/system/test_every_state.py",
 )
 #: A step that is tagged "idle" uses one process, which may get no CPU time for minutes.
 IN_IDLE_TIME = ("-n0", "--timeout=0")

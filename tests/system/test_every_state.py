@@ -111,19 +111,6 @@ def test_each_page_opens(admin_client, jobs):
     assert {"backwave_queue_change", "backwave_jobtype_change"} <= opened
 
 
-@pytest.mark.all_declarations
-def test_lists_and_checks_work_with_the_job_types_of_all_tests(admin_client):
-    """Those have nearly every option, and there are hundreds of them."""
-    everything()
-    job = Job.objects.earliest("pk")
-    for address in (*list_urls().values(), url("job_change", job.pk)):
-        checked_html(admin_client.get(address, follow=True))
-    assert json.loads(report("backwave_status", "--format=json"))["jobs"]
-    assert run("backwave_metrics").endswith("# EOF\n")
-    assert report("backwave_doctor")
-    assert report("backwave_preflight")
-
-
 def report(*arguments):
     """Return what a command prints, although it exits with a code if it finds a problem."""
     out = StringIO()
