@@ -32,6 +32,7 @@ from backwave_django.core.schedules.schedule import (
     describe_backward_clock_jump,
 )
 from backwave_django.core.schedules.transitions import find_changed_fields
+from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.ids import derive_celery_task_id
 from backwave_django.jobs.schedule_options import apply_current_job_type_options
 from backwave_django.jobs.schedules import schedules
@@ -503,11 +504,12 @@ def schedule_backlog_warnings(wire_name: str) -> Iterator[str]:
     A schedule with ``no_overlap`` builds no backlog, because it skips its runs while one job waits.
     Saved schedules may be many, so only the shapes of this type are searched.
     """
+    names = registry.get_name_and_aliases(wire_name)
     first_names = [first.name for first in list_schedule_shapes(using=get_config().database)]
-    first_of_type = _schedule_queryset().filter(name__in=first_names, wire_name=wire_name)
+    first_of_type = _schedule_queryset().filter(name__in=first_names, wire_name__in=names)
     shapes = first_of_type.values_list("shape", flat=True)
     # A schedule that is not saved has an empty shape.
-    of_type = _schedule_queryset().filter(shape__in=["", *shapes], wire_name=wire_name)
+    of_type = _schedule_queryset().filter(shape__in=["", *shapes], wire_name__in=names)
     enqueueing = of_type.filter(IS_ACTIVE_SCHEDULE, no_overlap=False)
     not_ended = enqueueing.exclude(end_at__isnull=False, next_at=None)
     name = not_ended.order_by("shape", "name").values_list("name", flat=True).first()

@@ -211,6 +211,12 @@ def test_pause_warns_of_a_saved_schedule_behind_a_harmless_one(harmless):
     assert "such as second, keep enqueueing jobs" in run("backwave_pause", "--type", NAME)
 
 
+def test_pause_warns_of_a_schedule_that_was_saved_before_a_rename():
+    backwave.save_schedule("older", every=3600, job=export)
+    Schedule.objects.update(wire_name="pauses.old_export")
+    assert "such as older, keep enqueueing jobs" in run("backwave_pause", "--type", NAME)
+
+
 def test_pause_warns_of_no_schedule_that_is_paused_or_of_another_type():
     backwave.save_schedule("export", every=3600, job=export)
     Schedule.objects.update(enabled=False)
