@@ -5,11 +5,9 @@ running task, its ``TaskAttempt`` may hold the message back, to enqueue it when 
 A *hook* is project code that Celery calls around a task, such as a ``task_prerun`` receiver.
 """
 
-from datetime import datetime
 from functools import partial
 from typing import Any
 
-from django.utils import timezone
 from kombu.exceptions import OperationalError
 from msgspec.structs import replace
 
@@ -19,10 +17,10 @@ from backwave_django.celery_broker.apps import (
     guess_priority_order,
     primary_celery_app,
 )
+from backwave_django.celery_broker.clocks import virtual_clock_offset
 from backwave_django.celery_broker.connections import (
     call_outside_event_loop,
     call_outside_transaction,
-    is_test_harness_active,
     jobs_connection,
 )
 from backwave_django.celery_broker.job_type import CeleryTaskJobType, get_task_job_type
@@ -38,7 +36,6 @@ from backwave_django.core.errors import StoreUnavailable
 from backwave_django.core.lifecycle.job import NewJob
 from backwave_django.core.lifecycle.workflows import CELERY_BEAT_JOB_TYPE
 from backwave_django.core.strings import shorten_with_hash
-from backwave_django.jobs import ports
 from backwave_django.jobs.declare.job_type import Declaration, JobType
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.enqueue.enqueue import BoundOptions, warn_if_in_other_database_transaction
@@ -177,20 +174,14 @@ def _build_job_from_message(
     # A job that runs an entry of Celery's beat only sends the task, which inherits its schedule.
     if ctx is not None and ctx.leased.wire_name == CELERY_BEAT_JOB_TYPE:
         job = replace(job, schedule=ctx.leased.schedule)
-    due_at, deadline = (
-        _shift_to_virtual_clock(message.get_datetime_header(header, app))
-        for header in ("eta", "expires")
-    )
+    times = [message.get_datetime_header(header, app) for header in ("eta", "expires")]
+    if not any(times):
+        return job
+    offset = virtual_clock_offset()
+    due_at, deadline = (None if each is None else each + offset for each in times)
     # These are set directly, because ``options()`` refuses a deadline before the due time. Celery
     # accepts such a task, and revokes it later.
-    return replace(job, due_at=due_at, deadline=deadline) if due_at or deadline else job
-
-
-def _shift_to_virtual_clock(real_time: datetime | None) -> datetime | None:
-    """Shift a real time from Celery to the virtual clock, if a test ``Harness`` is open."""
-    if real_time is None or not is_test_harness_active():
-        return real_time
-    return ports.get_ports().now() + (real_time - timezone.now())
+    return replace(job, due_at=due_at, deadline=deadline)
 
 
 def _convert_priority(message: Message, app: Any, options: BrokerOptions) -> int | None:

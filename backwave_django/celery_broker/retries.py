@@ -13,9 +13,9 @@ attempts, and so gives the task fresh retries.
 from datetime import timedelta
 from typing import Any
 
-from django.utils import timezone
 from msgspec.structs import replace
 
+from backwave_django.celery_broker.clocks import time_until
 from backwave_django.celery_broker.messages import Message
 from backwave_django.celery_broker.task_attempts import HeldMessage, TaskAttempt
 from backwave_django.core.durations import MAX_DURATION
@@ -75,8 +75,7 @@ def prepare_next_attempt(
     """Return the signal that fails an attempt with ``error``, and has ``retry`` run next."""
     job = attempt.ctx.leased
     app = attempt.request.app
-    eta = retry.message.get_datetime_header("eta", app)
-    delay = timedelta(0) if eta is None else eta - timezone.now()
+    delay = timedelta(0) if retry.job.due_at is None else time_until(retry.job.due_at)
     call = _build_next_call(job, message, retry, app)
     return RetryWithCall(min(max(delay, timedelta(0)), MAX_DURATION), error, call)
 

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from contextlib import suppress
+from threading import Event
 from typing import NamedTuple
 
 import pytest
@@ -77,6 +78,13 @@ def catch_the_retry(task):
     with suppress(Exception):
         if not task.request.retries:
             retry_while_handling()(task)
+
+
+def retry_too_late_and_linger(task):
+    try:
+        retry_once(exc=Jam(), expires=0.95)(task)
+    finally:
+        Event().wait(0.1)  # The harness's clock stands still, so the retry comes no closer.
 
 
 def retry_and_raise(task):
@@ -181,6 +189,9 @@ ENDINGS = {
         *({"acks_late": True}, kill_the_worker),
     ),
     "retries too late": Ending(retry_once(exc=Jam(), expires=0.5), "Jam expired", DEAD, "REVOKED"),
+    "retries too late, and lingers": Ending(
+        retry_too_late_and_linger, "Jam expired", DEAD, "REVOKED"
+    ),
     "retries under another ID": Ending(
         retry_once(exc=Jam(), task_id="other"),
         "cancelled succeeded",
