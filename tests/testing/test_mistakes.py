@@ -286,7 +286,10 @@ def test_harness_outside_a_test(is_meant, monkeypatch):
 
 
 @pytest.mark.django_db(transaction=True)
-def test_worker_logs_a_mistake_once_and_each_job_keeps_it(caplog):
+def test_worker_logs_a_mistake_once_and_each_job_keeps_it(caplog, settings):
+    # With a second slot, the gathered job could end so soon that there is no wait, and no replay.
+    settings.BACKWAVE = {"GROUPS": {"default": {"POOL_SIZE": 1}}}
+
     def bill_and_gather(ctx=CONTEXT):
         bill.enqueue(3)
         ctx.gather("all", [bill.s(1)])
