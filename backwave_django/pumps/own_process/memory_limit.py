@@ -13,7 +13,8 @@ def limit_memory(wire_name: str) -> None:
     """Limit this process to its current memory plus the job type's ``memory_limit``.
 
     This limits the data segment. A limit on address space would be too strict, because each thread
-    reserves 70 MB of it.
+    reserves 70 MB of it. The allocator mimalloc, which free-threaded Python uses, adds 1 GiB to the
+    data segment in advance, so a job can fill the rest of that beyond its limit.
     """
     job_type = registry.find(wire_name)
     if job_type is None or job_type.memory_limit is None or not IS_LINUX:
