@@ -24,7 +24,7 @@ from tests.support.admin.forms import Form, log_in
 from tests.support.admin.job_list import LIST, many
 from tests.support.factories import JobFactory, QueueFactory, ScheduleFactory, WorkflowFactory
 
-pytestmark = [pytest.mark.cost("slow"), pytest.mark.django_db]
+pytestmark = pytest.mark.django_db
 
 TYPE = "every.step"
 #: No form accepts this reason.
@@ -128,6 +128,7 @@ def changes_by(name):
     return OperatorAction.objects.filter(actor_name=name, result__in=["done", "requested"])
 
 
+@pytest.mark.cost("slow")
 @pytest.mark.parametrize("name", ROW_ACTIONS)
 def test_form_that_is_sent_twice_acts_once_and_shows_that_result(name):
     url, values = prepare(name)
@@ -185,6 +186,7 @@ def assert_changed_exactly(job_ids, before, message):
     assert changes_by("maria").get(target_kind="jobs").after == {"done": len(job_ids)}
 
 
+@pytest.mark.cost("slow")
 @pytest.mark.database(each=True)
 @pytest.mark.parametrize("is_ticked", [False, True], ids=["all", "ticked"])
 @pytest.mark.parametrize("action", BULK_ACTIONS)
@@ -197,6 +199,7 @@ def test_bulk_action_that_is_sent_twice_acts_once_and_shows_that_result(action, 
     assert_changed_exactly(job_ids, before, first)
 
 
+@pytest.mark.cost("slow")
 @pytest.mark.database(each=True)
 @pytest.mark.parametrize("makes_a_mistake", [False, True], ids=["at once", "after a mistake"])
 @pytest.mark.parametrize("action", BULK_ACTIONS)

@@ -17,7 +17,7 @@ from tests.admin.conftest import checked_html
 from tests.support import factories as f
 from tests.tools.admin_tour.pages import list_urls, url
 
-pytestmark = [pytest.mark.cost("slow"), pytest.mark.django_db]
+pytestmark = pytest.mark.django_db
 
 #: The markers that each permission protects.
 PROTECTED = {
@@ -140,6 +140,7 @@ def pages():
     ]
 
 
+@pytest.mark.cost("slow")
 def test_every_marker_is_shown_to_a_user_with_all_permissions(login_with, pages):
     assert set(shown(without(login_with, ""), pages)) == {
         n for ns in PROTECTED.values() for n in ns
