@@ -53,6 +53,13 @@ ON_EACH_DATABASE = [nox.param(name, id=name) for name in ("sqlite", "postgresql"
 #: The matrix's servers from conda-forge. CI has PostgreSQL 15 and 18, and 17 is used below.
 SERVERS = {"postgresql": "postgresql=16", "mysql": "mysql-server=8.4"}
 CORES = os.cpu_count() or 2
+#: With huge pages, a process that imports Django has a fifteenth of the page faults. The step
+#: ``readme``, the long tier, the matrix and tests marked ``about_memory`` keep the usual allocator.
+QUICK_ALLOCATOR = {
+    "PYTHONMALLOC": "mimalloc",
+    "MIMALLOC_ALLOW_LARGE_OS_PAGES": "1",
+    "MIMALLOC_PURGE_DELAY": "-1",  # Giving memory back would split the huge pages.
+}
 STORE = ("tests/system/conformance", "tests/store")
 #: These tests never wait for a real clock, so they may run at the lowest priority.
 UNTIMED = (
@@ -97,7 +104,7 @@ def use_shared_environment(session: nox.Session) -> None:
     folder, python = ROOT / ".nox" / f"shared-{checksum:08x}", f"{session.bin}/python"
     # nox has no option for this. It finds programs by the location, and uv reads the variables.
     session.virtualenv.location = str(folder)
-    session.env.update(VIRTUAL_ENV=str(folder), UV_PYTHON=str(folder))
+    session.env.update(QUICK_ALLOCATOR, VIRTUAL_ENV=str(folder), UV_PYTHON=str(folder))
     last_file = folder / "lib" / f"python{PYTHON}" / "site-packages" / "sitecustomize.py"
     with (ROOT / ".nox" / "shared.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)  # Steps may start at the same time.

@@ -32,6 +32,7 @@ from tests.support.flushing import empty_databases
 from tests.support.paths import ROOT
 
 pytest_plugins = [
+    "tests.support.plugins.allocators",
     "tests.support.plugins.platforms",
     "tests.support.plugins.pools",
     "tests.support.plugins.replays",

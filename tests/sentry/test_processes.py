@@ -62,6 +62,7 @@ def failures(inbox):
     )
 
 
+@pytest.mark.about_memory
 def test_with_default_settings_each_final_failure_is_one_event(studio, inbox):
     studio.configure(PLAIN)
     enqueue(studio, "charge", "charge_task", "late_task", "charge_apart", "crash_apart")

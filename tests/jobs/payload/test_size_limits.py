@@ -45,6 +45,7 @@ print(tracemalloc.get_traced_memory()[1])
 
 
 @pytest.mark.platform("linux")
+@pytest.mark.about_memory
 def test_too_large_a_value_is_refused_under_a_limit_on_memory_and_time():
     done = subprocess.run(
         [sys.executable, "-c", CAPPED], capture_output=True, text=True, check=False

@@ -24,6 +24,7 @@ def run(is_done):
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize("way", [*WAYS, "stored", "without"])
 @pytest.mark.cost("long")
+@pytest.mark.about_memory
 def test_each_option_works_or_is_refused(way, admin_client, monkeypatch, database_url):
     monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "tests.system.option_pairs.settings")
     monkeypatch.setenv("DATABASE_URL", database_url)

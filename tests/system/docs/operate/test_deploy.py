@@ -41,6 +41,7 @@ def test_deploy_checks_migrates_and_plans_two_processes(transactional_db, settin
 
 
 @pytest.mark.database("postgresql")
+@pytest.mark.about_memory
 def test_memory_limit_is_accepted(site, database_settings):
     # This needs a new process, because that of the tests may have outgrown the limit.
     line = GUIDE.command("--max-memory").line

@@ -11,7 +11,7 @@ from tests.support.waiting import until
 from tests.system.processes.app import jobs
 from tests.system.processes.processes import await_death, descendants_of
 
-pytestmark = pytest.mark.timeout(300)
+pytestmark = [pytest.mark.about_memory, pytest.mark.timeout(300)]
 
 
 class Container:

@@ -141,6 +141,7 @@ def test_a_fork_runs_the_hooks_that_billiard_runs(studio):
 
 @pytest.mark.platform("linux")
 @pytest.mark.parametrize("pool", CELERY_POOLS)
+@pytest.mark.about_memory
 def test_the_memory_limit_is_checked_after_each_task(studio, pool):
     prefork = f"{PREFORK}\nCELERY_WORKER_MAX_MEMORY_PER_CHILD = 200_000"
     studio.configure(SHOP, prefork if pool == "prefork" else "")

@@ -82,6 +82,7 @@ def test_job_is_left_alone_if_its_own_process_cannot_start(runner, tmp_path):
 
 
 @pytest.mark.cost("long")
+@pytest.mark.about_memory
 def test_web_process_isolates_jobs_and_lets_them_use_threads_while_it_ends(runner, tmp_path):
     port = free_port()
     options = (

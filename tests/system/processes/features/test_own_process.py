@@ -17,6 +17,7 @@ TRACED = {
 }
 
 
+@pytest.mark.about_memory
 def test_attempts_in_their_own_process_return_run_out_of_time_and_out_of_memory(runner, ledger):
     process = runner.runpumps()
     away, late, greedy = (job.enqueue() for job in (jobs.apart, jobs.stuck, jobs.greedy))

@@ -272,6 +272,7 @@ def test_frozen_child_does_not_hold_up_the_shutdown(runner, ledger):
 
 @pytest.mark.cost("long")
 @pytest.mark.not_on_pool("needs a job that makes its pump's process grow")
+@pytest.mark.about_memory
 def test_large_process_finishes_its_jobs_and_is_replaced(runner, ledger):
     long = jobs.until.enqueue(str(runner.gate))
     parent = runner.runpumps("--max-memory", " 0.3 GiB", SHUTDOWN_TIMEOUT=0, **QUICK)

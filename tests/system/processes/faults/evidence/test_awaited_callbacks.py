@@ -104,6 +104,7 @@ def test_drain_runs_a_job_that_is_enqueued_during_a_callback(runner):
 @LONG
 @pytest.mark.platform("linux")
 @pytest.mark.not_on_pool("only the process of the job would grow")
+@pytest.mark.about_memory
 def test_process_above_its_memory_limit_is_replaced_only_after_the_callback(runner):
     jobs.gated_callback.enqueue(str(runner.gate))
     field_jobs.leak.enqueue(320)

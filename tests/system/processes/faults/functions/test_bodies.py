@@ -42,6 +42,7 @@ def test_what_a_body_does_to_its_connection_ends_with_it(runner, ledger, assert_
     assert not Outcome.objects.filter(job__wire_name="ground.query", kind="failed").exists()
 
 
+@pytest.mark.about_memory
 def test_bodies_that_fork_recurse_devour_and_block_signals_end_alone(
     runner, ledger, assert_healthy, is_on_pool
 ):

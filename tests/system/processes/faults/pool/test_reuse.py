@@ -31,6 +31,7 @@ def test_process_takes_another_job_however_the_last_one_has_ended(start_pool, fi
     assert "in processes" in admin_client.get("/admin/backwave/pump/").text
 
 
+@pytest.mark.about_memory
 def test_each_kind_of_job_gets_its_kind_of_process(start_pool, finish):
     pooled = [job.enqueue() for job in (jobs.pid, jobs.hard, jobs.hard_async, jobs.once)]
     new = [job.enqueue() for job in (jobs.apart, jobs.apart, jobs.limited, jobs.pid, jobs.pid)]
@@ -108,6 +109,7 @@ def test_late_cancellation_of_a_job_does_not_reach_the_next(start_pool, finish):
 
 @LONG
 @pytest.mark.platform("linux")
+@pytest.mark.about_memory
 def test_process_above_max_memory_is_replaced_after_its_job(runner, ledger, start_pool, finish):
     worker = start_pool("--max-memory=300MB")
     before = finish(jobs.pid.enqueue()).output

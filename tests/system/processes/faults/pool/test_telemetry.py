@@ -28,6 +28,7 @@ sentry_sdk.init("http://key@127.0.0.1/1", transport=SendsOnlyWhenFlushed)
 
 
 @pytest.mark.parametrize("end", ["SIGTERM", "--drain", "--max-memory=300MB"])
+@pytest.mark.about_memory
 def test_spans_and_errors_are_flushed_at_an_orderly_exit(studio, end):
     studio.configure(POOL, OPENTELEMETRY, SENTRY)
     studio.shell(
