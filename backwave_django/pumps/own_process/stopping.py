@@ -123,7 +123,7 @@ class ProcessStopper:
             is_exclusive = self._assignment.job.is_exclusive
             self._ask_to_halt(until=now + (_LONG_HALT_SECONDS if is_exclusive else _HALT_SECONDS))
         if now >= self._abort_at:
-            self._abort(now)
+            self._abort()
         if now >= self._kill_at:
             self._kill_at = math.inf
             self._process.kill()
@@ -150,7 +150,7 @@ class ProcessStopper:
         self._halt_at = math.inf
         self._abort_at = min(self._abort_at, until)
 
-    def _abort(self, now: float) -> None:
+    def _abort(self) -> None:
         self.has_used_force = True
         self._abort_at = math.inf
         if self._has_hard_limit:
@@ -162,7 +162,8 @@ class ProcessStopper:
             self._process.kill()
         else:
             self._process.abort()
-            self._kill_at = now + _TRACEBACK_WAIT_SECONDS
+            # Read the clock again, because the search for programs is slow on a busy machine.
+            self._kill_at = time.perf_counter() + _TRACEBACK_WAIT_SECONDS
 
     def kill_programs(self) -> None:
         """Kill the programs of a job with a hard limit, once its process has been killed.
