@@ -54,7 +54,8 @@ ON_EACH_DATABASE = [nox.param(name, id=name) for name in ("sqlite", "postgresql"
 SERVERS = {"postgresql": "postgresql=16", "mysql": "mysql-server=8.4"}
 CORES = os.cpu_count() or 2
 #: With huge pages, a process that imports Django has a fifteenth of the page faults. The step
-#: ``readme``, the long tier, the matrix and tests marked ``about_memory`` keep the usual allocator.
+#: ``readme``, the long tier and the matrix keep the usual allocator, as do the tests that
+#: ``tests/support/plugins/allocators.py`` exempts.
 QUICK_ALLOCATOR = {
     "PYTHONMALLOC": "mimalloc",
     "MIMALLOC_ALLOW_LARGE_OS_PAGES": "1",

@@ -1,7 +1,8 @@
-"""Gives the child processes of a test marked ``about_memory`` the allocator that users have.
+"""Gives the child processes of some tests the allocator that users have.
 
-CI runs Python with mimalloc, which is quicker. But it reserves a gigabyte at its start, so a limit
-on a process's memory would act differently.
+CI runs Python with mimalloc and huge pages, which is quicker. But that reserves a gigabyte at the
+start, so the limits in a test marked ``about_memory`` would act differently. And the first use of
+a huge page can stall a process, which a sensitive test cannot afford.
 """
 
 import pytest
@@ -9,5 +10,6 @@ import pytest
 
 @pytest.fixture(autouse=True)
 def _usual_allocator(request: pytest.FixtureRequest) -> None:
-    if request.node.get_closest_marker("about_memory"):
+    is_sensitive = any(mark.kwargs.get("sensitive") for mark in request.node.iter_markers("cost"))
+    if is_sensitive or request.node.get_closest_marker("about_memory"):
         request.getfixturevalue("monkeypatch").delenv("PYTHONMALLOC", raising=False)
