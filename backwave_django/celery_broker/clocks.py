@@ -8,11 +8,12 @@ from backwave_django.celery_broker.connections import is_test_harness_active
 from backwave_django.jobs import ports
 
 
-def virtual_clock_offset() -> timedelta:
-    """Return what to add to a time from Celery. Without a harness, that is nothing."""
+def shift_to_virtual_clock(real_times: list[datetime | None]) -> list[datetime | None]:
+    """Shift times from Celery to the virtual clock, if there is one, all by the same amount."""
     if not is_test_harness_active():
-        return timedelta(0)
-    return ports.get_ports().now() - timezone.now()
+        return real_times
+    virtual_now, real_now = ports.get_ports().now(), timezone.now()
+    return [None if each is None else virtual_now + (each - real_now) for each in real_times]
 
 
 def time_until(due_at: datetime) -> timedelta:

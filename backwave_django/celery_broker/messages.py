@@ -260,7 +260,7 @@ class Message(Struct, frozen=True, kw_only=True):
     def get_datetime_header(self, header: str, app: Any) -> datetime | None:
         """Return the header ``eta`` or ``expires``.
 
-        A naive time is in the app's time zone.
+        Like Celery's worker, this reads a naive time as UTC.
         """
         text = self.headers.get(header)
         if text is None:

@@ -17,7 +17,7 @@ from backwave_django.celery_broker.apps import (
     guess_priority_order,
     primary_celery_app,
 )
-from backwave_django.celery_broker.clocks import virtual_clock_offset
+from backwave_django.celery_broker.clocks import shift_to_virtual_clock
 from backwave_django.celery_broker.connections import (
     call_outside_event_loop,
     call_outside_transaction,
@@ -177,8 +177,7 @@ def _build_job_from_message(
     times = [message.get_datetime_header(header, app) for header in ("eta", "expires")]
     if not any(times):
         return job
-    offset = virtual_clock_offset()
-    due_at, deadline = (None if each is None else each + offset for each in times)
+    due_at, deadline = shift_to_virtual_clock(times)
     # These are set directly, because ``options()`` refuses a deadline before the due time. Celery
     # accepts such a task, and revokes it later.
     return replace(job, due_at=due_at, deadline=deadline)
