@@ -2,7 +2,7 @@
 
 CI runs Python with mimalloc and huge pages, which is quicker. But that reserves a gigabyte at the
 start, so the limits in a test marked ``about_memory`` would act differently. And the first use of
-a huge page can stall a process, which a sensitive test cannot afford.
+a huge page may stall a process, which a sensitive test cannot afford.
 """
 
 import pytest
