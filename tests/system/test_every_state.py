@@ -22,6 +22,7 @@ from django.utils import timezone
 
 import backwave_django as backwave
 from backwave_django import views
+from backwave_django.admin.base.changelist import PAGE_SIZE_PARAM
 from backwave_django.models import Job
 from backwave_django.testing import Harness
 from tests.admin.conftest import checked_html
@@ -88,7 +89,9 @@ def kind_of_page(address):
     """Return what two links have in common if they run the same queries."""
     parts = urlsplit(address)
     query = dict(parse_qsl(parts.query))
-    return resolve(parts.path).url_name, query.get("state"), query.get("timing"), frozenset(query)
+    # Every page size is larger than these lists, so it need not be tried again with each filter.
+    names = frozenset(query) - {PAGE_SIZE_PARAM} or frozenset(query)
+    return resolve(parts.path).url_name, query.get("state"), query.get("timing"), names
 
 
 def open_linked_pages(client, addresses):
