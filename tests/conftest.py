@@ -33,6 +33,7 @@ from tests.support.paths import ROOT
 
 pytest_plugins = [
     "tests.support.plugins.allocators",
+    "tests.support.plugins.compiling",
     "tests.support.plugins.platforms",
     "tests.support.plugins.pools",
     "tests.support.plugins.replays",
@@ -59,11 +60,16 @@ def pytest_configure() -> None:
             signal.signal(getattr(signal, name), lambda *_: None)
 
 
-def pytest_collection_finish() -> None:
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Iterator[None]:
     """Spare the garbage collector the modules and tests, which live as long as the process."""
     # Hypothesis asks the collector who holds its random generator, so it must make that one first.
+    # That takes a full collection, which is cheap only while there are no tests.
     find(none(), lambda _: True, settings=hypothesis_settings(database=None))
-    gc.freeze()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
 
 
 @pytest.fixture(scope="session")
@@ -103,25 +109,23 @@ def django_db_setup(django_db_setup: None, django_db_blocker: DjangoDbBlocker) -
             warnings.warn(f"a test has left a session open: {session}", stacklevel=1)
 
 
+# pytest spends time on each automatic fixture for each test, so there is only one for each scope.
 @pytest.fixture(scope="session", autouse=True)
-def _flushed_quickly() -> Iterator[None]:
-    """Empty the database after each test that commits, in a tenth of the time."""
-    with pytest.MonkeyPatch.context() as patch:
+def _defaults_of_tests() -> Iterator[None]:
+    """Change what all tests need to be different from a real project."""
+    changed_settings = override_settings(
+        # Hundreds of tests make an administrator, and a good hash takes long.
+        PASSWORD_HASHERS=["django.contrib.auth.hashers.MD5PasswordHasher"],
+        # The tests' servers trade durability for speed, and their queues lack groups.
+        SILENCED_SYSTEM_CHECKS=["backwave.W001", "backwave.W090", "backwave.W091"],
+    )
+    with changed_settings, pytest.MonkeyPatch.context() as patch:
+        # This empties the database after a test that commits, in a tenth of the time.
         patch.setattr(TransactionTestCase, "_fixture_teardown", empty_databases)
+        # Tests declare job types that only Linux can isolate, which other systems would warn about.
+        patch.setattr(declaration_checks, "SUPPORTS_OWN_PROCESS", True)
+        patch.setattr(declaration_checks, "IS_LINUX", True)
         yield
-
-
-@pytest.fixture(autouse=True)
-def _fresh_caches() -> None:
-    """Forget the content types and masked errors of earlier tests, whose IDs are used again."""
-    ContentType.objects.clear_cache()
-    error_texts._cache.clear()
-
-
-@pytest.fixture(autouse=True)
-def _fresh_celery_apps(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Hide the Celery apps of other tests, which the system checks would report."""
-    monkeypatch.setattr("celery._state._apps", WeakSet())
 
 
 @pytest.fixture(scope="session")
@@ -131,26 +135,26 @@ def _first_handlers() -> dict[logging.Logger, list[logging.Handler]]:
 
 
 @pytest.fixture(autouse=True)
-def _fresh_handlers(_first_handlers: dict[logging.Logger, list[logging.Handler]]) -> None:
-    """Forget the log handlers of earlier tests, whose streams may have been closed."""
+def _isolated_from_other_tests(
+    request: pytest.FixtureRequest,
+    monkeypatch: pytest.MonkeyPatch,
+    _first_handlers: dict[logging.Logger, list[logging.Handler]],
+) -> None:
+    """Hide what other tests have left or declared, and prepare to forget what this one declares."""
+    # These caches hold IDs, which are used again.
+    ContentType.objects.clear_cache()
+    error_texts._cache.clear()
+
+    # The system checks would report the Celery apps of other tests.
+    monkeypatch.setattr("celery._state._apps", WeakSet())
+
+    # The streams of other tests' log handlers may have been closed.
     for logger, handlers in _first_handlers.items():
         logger.handlers = handlers.copy()
 
-
-@pytest.fixture(scope="session", autouse=True)
-def _quick_passwords() -> Iterator[None]:
-    """Hash passwords quickly, because hundreds of tests make an administrator."""
-    hashers = ["django.contrib.auth.hashers.MD5PasswordHasher"]
-    with override_settings(PASSWORD_HASHERS=hashers):
-        yield
-
-
-@pytest.fixture(scope="session", autouse=True)
-def _accepted_risks() -> Iterator[None]:
-    """Accept that the tests' servers trade durability for speed, and their queues lack groups."""
-    accepted = ["backwave.W001", "backwave.W090", "backwave.W091"]
-    with override_settings(SILENCED_SYSTEM_CHECKS=accepted):
-        yield
+    declarations = request.node.stash[_DECLARATIONS] = Declarations()
+    if not request.node.get_closest_marker("all_declarations"):
+        declarations.hide_unrelated(request.node.getparent(pytest.Module).obj.__name__)
 
 
 @pytest.fixture(scope="session")
@@ -212,23 +216,6 @@ def need_program() -> Callable[[str], str]:
         return path
 
     return find
-
-
-@pytest.fixture(autouse=True, scope="session")
-def _isolation_checked_as_on_linux():
-    """Tests declare job types that only Linux can isolate, which other systems would warn about."""
-    with pytest.MonkeyPatch.context() as patch:
-        for name in ("SUPPORTS_OWN_PROCESS", "IS_LINUX"):
-            patch.setattr(declaration_checks, name, True)
-        yield
-
-
-@pytest.fixture(autouse=True)
-def _snapshot_declarations(request: pytest.FixtureRequest) -> None:
-    """Hide what other test files declare, and prepare to forget what this test declares."""
-    declarations = request.node.stash[_DECLARATIONS] = Declarations()
-    if not request.node.get_closest_marker("all_declarations"):
-        declarations.hide_unrelated(request.node.getparent(pytest.Module).obj.__name__)
 
 
 @pytest.hookimpl(wrapper=True)
