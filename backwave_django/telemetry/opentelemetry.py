@@ -11,7 +11,7 @@ from typing import Final
 
 from msgspec.structs import replace
 lazy from opentelemetry.context import Context, attach
-lazy from opentelemetry.trace import Span, SpanKind, StatusCode, Tracer, TracerProvider
+lazy from opentelemetry.trace import Span, SpanKind, StatusCode, Tracer, TracerProvider, use_span
 lazy from opentelemetry.trace.propagation import tracecontext
 
 from backwave_django.core.lifecycle.job import EnqueueResult, LeasedJob, NewJob
@@ -57,13 +57,15 @@ def insert_in_producer_span(
         return insert(jobs)
     initial_attributes = build_span_attributes("send", jobs)
     queue = initial_attributes.get(_QUEUE_ATTRIBUTE)
-    with tracer.start_as_current_span(
-        f"send {queue}" if queue else "send",
-        kind=SpanKind.PRODUCER,
-        attributes=initial_attributes,
-        record_exception=False,
-        set_status_on_exception=False,
-    ) as span:
+    name = f"send {queue}" if queue else "send"
+    try:
+        span = tracer.start_span(name, kind=SpanKind.PRODUCER, attributes=initial_attributes)
+    except Exception as error:  # The SDK catches the errors of processors, but not of samplers.
+        warn_once("an enqueue was not traced, because OpenTelemetry raised %s", repr(error))
+        span = None
+    if span is None:
+        return insert(jobs)
+    with use_span(span, end_on_exit=True, record_exception=False, set_status_on_exception=False):
         trace = current_traceparent()
         try:
             results = insert([replace(job, trace=trace) for job in jobs])

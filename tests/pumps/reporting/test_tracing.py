@@ -91,13 +91,26 @@ def test_attempts_that_lose_their_lease_or_time_out_end_their_spans_once(spans):
     assert [span.attributes["error.type"] for span in spans()] == ["lease_lost", "timed_out"]
 
 
-def test_jobs_succeed_although_a_sampler_is_broken(monkeypatch, caplog):
+@pytest.fixture
+def broken_sampler(monkeypatch):
     class Broken(StaticSampler):
         def should_sample(self, *_args, **_options):
             raise LookupError("no such tenant")
 
     provider = TracerProvider(sampler=Broken(Decision.DROP), shutdown_on_exit=False)
     monkeypatch.setattr("opentelemetry.trace._TRACER_PROVIDER", provider)
+    warn_once.cache_clear()
+
+
+@pytest.mark.django_db
+def test_jobs_are_enqueued_with_one_warning_if_a_sampler_is_broken(broken_sampler, caplog):
+    charge.enqueue("1")
+    charge.enqueue("2")
+    assert list(Job.objects.values_list("trace", flat=True)) == [None, None]
+    assert caplog.text.count("no such tenant") == 1
+
+
+def test_jobs_succeed_although_a_sampler_is_broken(broken_sampler, caplog):
     with temporary_job_type(lambda: None) as job:
         event = AttemptHarness(observers=(TracingObserver(group="test"),)).run(job)
     assert isinstance(event, AttemptSucceeded)
