@@ -166,7 +166,8 @@ def _truncate_and_escape(text: str, *, maximum: int) -> str:
     if len(text) <= maximum:
         # Escaping can make the text too long after all.
         return truncate_middle(make_storable(text), maximum=maximum)
-    # Only the two ends can be kept, so the middle of a huge text is never escaped.
+    # Only the two ends can be kept, so the middle of a huge text is never escaped. Escapes in
+    # those ends displace further characters, which the notice does not count.
     begin = make_storable(text[:maximum])
     end = make_storable(text[-maximum:])
     return _join_head_and_tail(begin, end, excess=len(text) - maximum, maximum=maximum)
