@@ -67,6 +67,9 @@ UNTIMED = (
     "tests/core",
     "tests/system/released/test_released.py",
     "tests/system/released/test_squash.py",
+    "tests/system/repository/test_reference.py",
+    "tests/system/repository/test_release.py",
+    "tests/system/repository/test_tidy.py",
     "tests/system/simulation",
     "tests/system/test_every_state.py",
 )

@@ -60,16 +60,17 @@ def pytest_configure() -> None:
             signal.signal(getattr(signal, name), lambda *_: None)
 
 
-@pytest.hookimpl(wrapper=True)
-def pytest_collection() -> Iterator[None]:
-    """Spare the garbage collector the modules and tests, which live as long as the process."""
-    # Hypothesis asks the collector who holds its random generator, so it must make that one first.
-    # That takes a full collection, which is cheap only while there are no tests.
+def pytest_collection() -> None:
+    """Let Hypothesis make its random generator before ``gc.freeze`` hides who holds that one.
+
+    It runs the garbage collector to find out, which is cheap only while there are no tests.
+    """
     find(none(), lambda _: True, settings=hypothesis_settings(database=None))
-    try:
-        return (yield)
-    finally:
-        gc.freeze()
+
+
+def pytest_collection_finish() -> None:
+    """Spare the garbage collector the modules and tests, which live as long as the process."""
+    gc.freeze()
 
 
 @pytest.fixture(scope="session")
