@@ -15,6 +15,8 @@ from backwave_django.core.lifecycle.retention import Retention
 from backwave_django.core.store_settings import StoreSettings
 from backwave_django.models import Job, Lease
 from backwave_django.store.opening import PumpStore
+from backwave_django.store.sql.faults import is_lock_timeout
+from backwave_django.store.sql.statements import Statement
 from tests.support.builders import (
     ACTOR,
     HOUR,
@@ -32,19 +34,28 @@ from tests.support.builders import (
 )
 from tests.support.waiting import until
 from tests.system.conformance.subjects import locked_row
-from tests.system.torture.races.concurrency import LEASE, open_own_store
+from tests.system.torture.races.concurrency import open_own_store
 from tests.system.torture.races.interposing import InterceptingExecutor
 
 type Check = Callable[[], None]
 
-#: A pump with leases as short as this gives up waiting for a row after a sixth of it.
-SHORT_LEASE = timedelta(seconds=1)
+
+@contextmanager
+def open_stores(count: int = 1) -> Iterator[list[PumpStore]]:
+    with ExitStack() as stack:
+        yield [stack.enter_context(open_own_store()) for _ in range(count)]
 
 
 @contextmanager
-def open_stores(count: int = 1, *, lease: timedelta = LEASE) -> Iterator[list[PumpStore]]:
-    with ExitStack() as stack:
-        yield [stack.enter_context(open_own_store(lease=lease)) for _ in range(count)]
+def assert_waits_for_no_lock(store: PumpStore) -> Iterator[None]:
+    """Fail if the store waits for a lock in the block. A busy machine may take its time."""
+    store.executor.execute(Statement("SET lock_timeout = '100ms'"), {})
+    try:
+        yield
+    except StoreUnavailable as error:
+        if is_lock_timeout(error):
+            raise AssertionError("it waited") from error
+        raise
 
 
 def late_outcome_changes_nothing(make_outcome) -> None:
@@ -60,25 +71,19 @@ def late_outcome_changes_nothing(make_outcome) -> None:
 
 
 def claim_skips_a_locked_row() -> None:
-    with open_stores(lease=SHORT_LEASE) as (store,):
+    with open_stores() as (store,):
         store.enqueue([new_job(1), new_job(2)])
-        with locked_row(models.Job, id=uid(1)):
-            try:
-                jobs = store.claim(claim_request(), now=T0).jobs
-            except StoreUnavailable as error:
-                raise AssertionError("it waited") from error
+        with locked_row(models.Job, id=uid(1)), assert_waits_for_no_lock(store):
+            jobs = store.claim(claim_request(), now=T0).jobs
         assert [job.job_id for job in jobs] == [uid(2)]
 
 
 def report_skips_a_locked_lease(make_outcome) -> None:
-    with open_stores(lease=SHORT_LEASE) as (store,):
+    with open_stores() as (store,):
         store.enqueue([new_job(1)])
         (job,) = store.claim(claim_request(), now=T0).jobs
-        with locked_row(models.Lease, job_id=uid(1)):
-            try:
-                rows = store.report([make_outcome(job)], now=T0).rows
-            except StoreUnavailable as error:
-                raise AssertionError("it waited") from error
+        with locked_row(models.Lease, job_id=uid(1)), assert_waits_for_no_lock(store):
+            rows = store.report([make_outcome(job)], now=T0).rows
         assert [row.verdict for row in rows] == [ReportStatus.BUSY]
 
 
