@@ -1,4 +1,4 @@
-"""Runs steps of ``noxfile.py``, keeps their logs, and ends with a table of their times.
+"""Runs steps of ``noxfile.py``, keeps their logs, and ends with their times and failed tests.
 
 The quick steps, tagged "first", leave a core idle, so the step tagged "background" runs beside
 them. If they pass, the other steps follow one by one. Many of their tests wait for a timeout or a
@@ -19,6 +19,7 @@ from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor, wait
 from dataclasses import asdict, dataclass
 from pathlib import Path
+from xml.etree import ElementTree
 
 import machine
 
@@ -73,6 +74,9 @@ def main(arguments: list[str]) -> int:
     finally:
         _save(steps)
         _print_table(steps, elapsed=time.perf_counter() - began)
+        for step in steps:
+            if step.result == "failed":
+                _print_failures(step)
     return 0 if all(step.result in DONE for step in steps) else 1
 
 
@@ -131,6 +135,16 @@ def _print_table(steps: list[Step], *, elapsed: float) -> None:
     sys.stdout.write("\n")
     for name, result, seconds in rows:
         sys.stdout.write(f"{name:{width}}  {result:10} {seconds:5.0f} s\n")
+
+
+def _print_failures(step: Step) -> None:
+    """Repeat which tests have failed and why, because the later steps' output buries that."""
+    for report in sorted(folder_of(step.name).glob("*.xml")):
+        for case in ElementTree.parse(report).iter("testcase"):  # noqa: S314 - pytest wrote it
+            for failure in (*case.findall("failure"), *case.findall("error")):
+                message = failure.get("message", "").partition("\n")[0]
+                sys.stdout.write(f"\n{step.name}: {case.get('classname')}.{case.get('name')}\n")
+                sys.stdout.write(f"    {message}\n")
 
 
 if __name__ == "__main__":
