@@ -132,7 +132,12 @@ class Capacity(Struct):
         number = self.max_running
         rate = self.limit.rate
         if isinstance(rate, Rate):
-            self.bucket, self.is_unsaved = self._adapt_bucket(rate, now=clock)
+            bucket, self.is_unsaved = self._adapt_bucket(rate, now=clock)
+            if bucket is None and clock > self.now:
+                # It is full at present, but this claim's starts are charged at ``now``. If they
+                # found it full, they would use tokens again that earlier starts have taken.
+                bucket, _ = self._adapt_bucket(rate, now=self.now)
+            self.bucket = bucket
         slots = MAX_CONCURRENCY_LIMIT if number is None else max(0, number - self.running)
         if rate is not None:
             slots = min(slots, buckets.allowed_starts(rate, self.bucket, now=self.now))

@@ -9,7 +9,8 @@ from django.test import TransactionTestCase
 from backwave_django.core.contract import Store
 from backwave_django.core.store_settings import StoreSettings
 from backwave_django.store.store import DatabaseStore
-from tests.support.memory_store import Snapshot
+from tests.support.builders import T0
+from tests.support.memory_store import MemoryStore, Snapshot
 from tests.system.conformance.subjects import (
     Subject,
     django_subject,
@@ -119,3 +120,18 @@ def store(subject: Subject) -> Store:
 def observe(subject: Subject) -> Callable[[], Snapshot]:
     """Read the whole visible state."""
     return subject.observe
+
+
+class Clock:
+    now = T0
+
+
+@pytest.fixture
+def clock(store):
+    """Stop the store's clock, until the test sets its ``now``."""
+    clock = Clock()
+    if isinstance(store, MemoryStore):
+        store.tables.clock = lambda: clock.now
+    else:
+        store.fixed_clock = lambda: clock.now
+    return clock

@@ -94,6 +94,31 @@ def test_clock_that_was_set_back_holds_work_up_no_longer_than_an_empty_bucket(st
     assert numbers(store.claim(claim_request(), now=answer.next_due).jobs) == (3,)
 
 
+@pytest.mark.parametrize("rate", ["10/second", "10/second strict"])
+def test_slow_claims_do_not_use_the_tokens_of_the_past_again(store, clock, rate):
+    rate_queue(store, Rate.parse(rate))
+    store.enqueue(jobs(1, 60))
+    clock.now = T0 + 5 * SECOND
+    assert len(store.claim(claim_request(limit=20), now=clock.now).jobs) == 10
+    clock.now = T0 + 9 * SECOND
+    # These claims began before the one above, and go on only when the bucket is full again.
+    for began in (T0, T0 + 2 * SECOND, T0 + 4 * SECOND):
+        assert store.claim(claim_request(limit=20), now=began).jobs == ()
+    assert len(store.claim(claim_request(limit=20), now=clock.now).jobs) == 10
+
+
+def test_slow_claim_uses_no_tokens_that_another_key_has_got_since(store, clock):
+    store.set_limit("vendor:*", rate=TEN, actor=ACTOR, now=T0)
+    store.enqueue(jobs(1, 10, limit_key="vendor:idle"))
+    assert len(store.claim(claim_request(limit=20), now=T0).jobs) == 10
+    clock.now = T0 + 5 * SECOND
+    store.enqueue(jobs(11, 30, limit_key="vendor:busy"))
+    assert len(store.claim(claim_request(limit=20), now=clock.now).jobs) == 10
+    store.enqueue(jobs(31, 40, limit_key="vendor:idle"))
+    answer = store.claim(claim_request(limit=20), now=T0 + 2 * TENTH)
+    assert numbers(answer.jobs) == (31, 32)
+
+
 def test_retry_is_a_start_and_a_released_job_has_taken_its_token(store: Store) -> None:
     rate_queue(store)
     store.enqueue(jobs(1, 2))

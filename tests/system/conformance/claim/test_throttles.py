@@ -21,7 +21,8 @@ from tests.support.builders import (
     new_job,
     uid,
 )
-from tests.support.memory_store import MemoryStore
+
+pytestmark = pytest.mark.usefixtures("clock")
 
 MARGIN = timedelta(milliseconds=250)
 CARRIER = replace(Rate.parse("2/minute strict"), margin=MARGIN)
@@ -30,21 +31,6 @@ WINDOW = 1.03 * MINUTE + MARGIN
 CODE = make_declared_limits(
     {"carrier": LimitSpec(8, CARRIER), "llm": LimitSpec(8, Rate.parse("100/second"))}
 )
-
-
-class Clock:
-    now = T0
-
-
-@pytest.fixture(autouse=True)
-def clock(store):
-    """Stop the store's clock, until the test sets its ``now``."""
-    clock = Clock()
-    if isinstance(store, MemoryStore):
-        store.tables.clock = lambda: clock.now
-    else:
-        store.fixed_clock = lambda: clock.now
-    return clock
 
 
 def ask(store, *requests):
