@@ -25,7 +25,7 @@ ROOT = Path(__file__).resolve().parent.parent
 PACKAGE = "backwave_django"
 VERSIONING = ROOT / "hatch_version.py"
 CHANGELOG = ROOT / "docs" / "changelog.md"
-RELEASED = ROOT / "tests" / "system" / "released"
+RELEASED = ROOT / "tests" / "release" / "formats"
 DIST = ROOT / "dist"
 
 
@@ -70,7 +70,7 @@ def release(text: str) -> None:
         # The commit comes first, because its title gives the build this version.
         _git("commit", "--quiet", "--all", "--message", f"Release {version}")
         files = build()
-        _run(sys.executable, "-m", "tests.system.released.record", str(version))
+        _run(sys.executable, "-m", "tests.release.formats.record", str(version))
         _git("add", "--", str(RELEASED))
         _git("commit", "--quiet", "--amend", "--no-edit")
     except BaseException:

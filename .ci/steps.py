@@ -1,9 +1,6 @@
 """Runs steps of ``noxfile.py``, keeps their logs, and ends with their times and failed tests.
 
-The quick steps, tagged "first", leave a core idle, so the step tagged "background" runs beside
-them. If they pass, the other steps follow one by one. Many of their tests wait for a timeout or a
-lease, so the steps tagged "idle" run beside them at the lowest priority, and use the spare time.
-
+If one of the quick steps, which are tagged "first", fails, the others do not run.
 The results are saved after each step, so that ``.ci/run failed`` can resume the run.
 """
 
@@ -13,10 +10,8 @@ import re
 import shutil
 import subprocess
 import sys
-import threading
 import time
 from collections.abc import Sequence
-from concurrent.futures import ThreadPoolExecutor, wait
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from xml.etree import ElementTree
@@ -28,7 +23,6 @@ RESULTS = LOGS / "steps.json"
 NOX = (sys.executable, "-m", "nox")
 #: The results after which a step need not run again.
 DONE = ("success", "skipped")
-_LOCK = threading.Lock()
 
 
 @dataclass
@@ -51,26 +45,14 @@ def main(arguments: list[str]) -> int:
     """Run the chosen steps, and return the exit code. Options after ``--`` go to pytest."""
     end = arguments.index("--") if "--" in arguments else len(arguments)
     steps, began = _choose(arguments[:end]), time.perf_counter()
-
-    def run(step: Step) -> bool:
-        if step.result not in DONE:
-            is_rerun, step.result = step.result == "failed", "unfinished"
-            _save(steps)
-            _run(step, arguments[end + 1 :], is_rerun=is_rerun)
-        return step.result in DONE
-
     try:
-        with ThreadPoolExecutor() as pool:
-            background = [pool.submit(run, step) for step in steps if "background" in step.tags]
-            idle = []
-            if all(run(step) for step in steps if "first" in step.tags):
-                idle = [pool.submit(run, step) for step in steps if "idle" in step.tags]
-                wait(background)
-                for step in steps:
-                    if {"background", "idle"}.isdisjoint(step.tags):
-                        run(step)
-        for future in (*background, *idle):
-            future.result()
+        for step in steps:
+            if step.result not in DONE:
+                is_rerun, step.result = step.result == "failed", "unfinished"
+                _save(steps)
+                _run(step, arguments[end + 1 :], is_rerun=is_rerun)
+            if step.result not in DONE and "first" in step.tags:
+                break
     finally:
         _save(steps)
         _print_table(steps, elapsed=time.perf_counter() - began)
@@ -85,7 +67,7 @@ def _choose(names: list[str]) -> list[Step]:
         if not RESULTS.exists():
             sys.exit("There is no earlier run to resume.")
         return [Step(**step) for step in json.loads(RESULTS.read_text())]
-    kind = "--tags" if names in (["long"], ["matrix"]) else "--sessions"
+    kind = "--tags" if names in (["release"], ["long"], ["matrix"]) else "--sessions"
     command = [*NOX, "--list", "--json", *([kind, *names] if names else [])]
     listed = subprocess.run(command, stdout=subprocess.PIPE, check=False)
     if listed.returncode:
@@ -98,11 +80,8 @@ def _run(step: Step, options: Sequence[str], *, is_rerun: bool) -> None:
     if not is_rerun:
         shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir(parents=True, exist_ok=True)
-    with _LOCK:  # These may install programs.
-        python = step.python and machine.find_python(step.python)
-        wrapper = machine.without_fsync() if "ci" in step.tags else []
-    if "idle" in step.tags:
-        wrapper = ["nice", "-n", "19", *wrapper]
+    python = step.python and machine.find_python(step.python)
+    wrapper = machine.without_fsync() if {"ci", "release"} & set(step.tags) else []
     # nox looks for its Python on the PATH, and otherwise downloads it.
     if python:
         path = os.pathsep.join([str(Path(python).parent), path])
@@ -124,8 +103,7 @@ def _run(step: Step, options: Sequence[str], *, is_rerun: bool) -> None:
 
 def _save(steps: list[Step]) -> None:
     LOGS.mkdir(parents=True, exist_ok=True)
-    with _LOCK:
-        RESULTS.write_text(json.dumps([asdict(step) for step in steps], indent=1))
+    RESULTS.write_text(json.dumps([asdict(step) for step in steps], indent=1))
 
 
 def _print_table(steps: list[Step], *, elapsed: float) -> None:

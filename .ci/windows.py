@@ -19,8 +19,8 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 TUTORIAL_AND_RELOAD = (
-    "tests/system/docs/test_tutorial.py::test_every_command_and_file_of_the_tutorial_works[checkout]",
-    "tests/system/processes/features/test_other_systems.py",
+    "tests/release/docs/test_tutorial.py::test_every_command_and_file_of_the_tutorial_works[checkout]",
+    "tests/release/processes/features/test_other_systems.py",
 )
 #: Wine 8 cannot load these libraries.
 UNLOADABLE_IMPORT = re.compile(r"(?m)^(from|import) (cryptography|pydantic)")
@@ -38,9 +38,7 @@ def main(arguments: list[str]) -> int:
         codes = [
             _run(demo, "--orders=150"),
             _run(tests, *exclusions, *arguments),
-            _run(
-                r".venv\Scripts\python -m tests --tier=all -n0 -s", *TUTORIAL_AND_RELOAD, *arguments
-            ),
+            _run(r".venv\Scripts\python -m tests --long -n0 -s", *TUTORIAL_AND_RELOAD, *arguments),
         ]
     return int(any(codes))
 

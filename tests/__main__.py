@@ -1,4 +1,7 @@
-"""Run the everyday tests on SQLite and on PostgreSQL. Other arguments go to pytest.
+"""Run tests on SQLite and on PostgreSQL. Arguments that are not listed here go to pytest.
+
+If you name folders, all their tests run, including those that run only before a release. Without
+any, the quick tests of the code that can lose or repeat a job run.
 
 Each server is a private one, unless DATABASE_URL names a server of that kind. PostgreSQL comes
 with the packages. MariaDB and MySQL must be installed.
@@ -16,9 +19,10 @@ import pytest
 
 from tests.support.databases import BUNDLED_DATABASES, DISPLAY_NAMES, database_server
 from tests.support.paths import LOGS, ROOT
+from tests.support.quick_folders import QUICK_FOLDERS
 
-#: One more than there are cores, because many tests wait for something.
-WORKERS = min((os.cpu_count() or 2) + 1, 6)
+#: Each process has a core to itself, because some tests have short leases.
+WORKERS = min(os.cpu_count() or 2, 6)
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -37,8 +41,9 @@ def main(arguments: Sequence[str]) -> int:
     for database in options.database or _default_databases():
         started = time.perf_counter()
         _say(f"\n=== {DISPLAY_NAMES[database]}, with --seed {options.seed}")
+        chosen = rest if _names_tests(rest) else [*rest, "--submission", *QUICK_FOLDERS[database]]
         with database_server(database) as server:
-            code = _pytest(rest, database=database, url=server.url, seed=options.seed)
+            code = _pytest(chosen, database=database, url=server.url, seed=options.seed)
             if code not in {0, pytest.ExitCode.NO_TESTS_COLLECTED}:
                 server.copy_log_to(LOGS / f"server-{database}-{options.seed}.log")
         results[database] = (code, time.perf_counter() - started)
@@ -46,6 +51,13 @@ def main(arguments: Sequence[str]) -> int:
     for database, (code, seconds) in results.items():
         _say(f"{DISPLAY_NAMES[database]}: {_verdict(code)} in {seconds:.0f} s")
     return _worst([code for code, _ in results.values()])
+
+
+def _names_tests(arguments: Sequence[str]) -> bool:
+    """Return whether an argument is a path to tests, or a file with further arguments."""
+    paths = ((ROOT / each.partition("::")[0]).resolve() for each in arguments)
+    has_path = any(path.is_relative_to(ROOT / "tests") for path in paths)
+    return has_path or any(each.startswith("@") for each in arguments)
 
 
 def _default_databases() -> Sequence[str]:

@@ -32,13 +32,10 @@ from tests.support.flushing import empty_databases
 from tests.support.paths import ROOT
 
 pytest_plugins = [
-    "tests.support.plugins.allocators",
-    "tests.support.plugins.compiling",
     "tests.support.plugins.platforms",
     "tests.support.plugins.pools",
     "tests.support.plugins.replays",
-    "tests.support.plugins.selections",
-    "tests.support.plugins.tiers",
+    "tests.support.plugins.rule",
 ]
 
 # How long an example takes says something about the machine, not about what is tested.
@@ -91,7 +88,7 @@ def django_db_modify_db_settings(
 def django_db_setup(django_db_setup: None, django_db_blocker: DjangoDbBlocker) -> Iterator[None]:
     """End and name the sessions that tests have left, because PostgreSQL would refuse the drop.
 
-    ``tests/system/processes/features/test_attempt_sessions.py`` checks that pumps close theirs.
+    ``tests/release/processes/features/test_attempt_sessions.py`` checks that pumps close theirs.
     """
     yield
     # Without a test database, the connection leads to the database that DATABASE_URL names.

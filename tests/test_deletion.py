@@ -31,8 +31,7 @@ def test_unfinished_job_and_its_parts_are_deleted_only_on_request(db):
     assert not Job.objects.exists()
 
 
-@pytest.mark.cost("slow")
-@pytest.mark.database(each=True)
+@pytest.mark.slow
 @pytest.mark.django_db(transaction=True)
 def test_no_job_in_line_starts_and_the_running_one_keeps_its_lease():
     started, gate = [], threading.Event()
@@ -57,7 +56,7 @@ def test_no_job_in_line_starts_and_the_running_one_keeps_its_lease():
     assert operations.delete(running, unfinished=True, actor="a")[0].result == "done"
 
 
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 @pytest.mark.database("postgresql", "mysql")
 @pytest.mark.django_db(transaction=True)
 def test_no_job_of_a_later_batch_starts_while_the_first_is_cancelled():

@@ -40,4 +40,4 @@ jobs:
           python-version-file: .python-version
       - run: python -m pip install -q -e ".[dev]" -c .ci/lock.txt
       - run: python testproject/manage.py demo --orders 150
-      - run: python -m pytest -q tests/system/projects/test_startproject.py
+      - run: python -m pytest -q tests/release/projects/test_startproject.py

@@ -1,4 +1,4 @@
-name: Long tier and matrix
+name: Before a release
 
 on:
   schedule:
@@ -9,6 +9,10 @@ permissions:
   contents: read
 
 jobs:
+  release:
+    uses: ./.github/workflows/steps.yml
+    with: {tag: release, minutes: 90}
+
   long:
     uses: ./.github/workflows/steps.yml
     with: {tag: long, minutes: 90}

@@ -1,6 +1,6 @@
 """The storage contract: what every store does, clause by clause.
 
-``tests/system/conformance`` checks each store against these docstrings, and the memory store is the
+``tests/conformance`` checks each store against these docstrings, and the memory store is the
 reference. The package ``store`` explains the words. These rules apply to all methods:
 
 - Every method is atomic: it applies whole, or raises and leaves no trace. A raised

@@ -20,7 +20,7 @@ from tests.support.admin.forms import Form, log_in
 from tests.support.admin.job_list import LIST
 from tests.support.factories import JobFactory, LeaseFactory, PumpFactory, ScheduleFactory
 
-pytestmark = [pytest.mark.cost("slow"), pytest.mark.django_db, pytest.mark.database(each=True)]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
 @backwave.job("accounts.work", schedulable=True)

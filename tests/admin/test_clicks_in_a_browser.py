@@ -12,7 +12,7 @@ from tests.support.admin.job_list import LIST, many
 from tests.support.waiting import PATIENCE_SECONDS
 
 # ruff: noqa: F811 - The tests take the imported fixture.
-pytestmark = pytest.mark.cost("slow")
+pytestmark = pytest.mark.slow
 
 TICKED = "[...document.querySelectorAll('.action-select:checked')].map(box => box.value)"
 MESSAGES = "[...document.querySelectorAll('.messagelist li')].map(each => each.textContent)"

@@ -15,7 +15,7 @@ from tests.admin.conftest import checked_html
 from tests.support.admin.forms import Form
 from tests.support.admin.job_list import LIST, shown
 
-pytestmark = [pytest.mark.django_db, pytest.mark.database(each=True)]
+pytestmark = pytest.mark.django_db
 
 LOG = reverse("admin:backwave_operatoraction_changelist")
 REASON = "its owner is closed, and must be reopened first"

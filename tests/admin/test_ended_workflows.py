@@ -21,7 +21,7 @@ from tests.support.admin.forms import Form
 from tests.support.admin.job_list import LIST
 from tests.support.factories import DependencyFactory, JobFactory, LeaseFactory, WorkflowFactory
 
-pytestmark = [pytest.mark.cost("slow"), pytest.mark.django_db, pytest.mark.database(each=True)]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 WORKFLOWS = reverse("admin:backwave_workflow_changelist")
 broken, done = set(), []

@@ -15,7 +15,7 @@ from backwave_django.models import Job, Schedule
 from tests.support.admin.forms import Form
 from tests.support.factories import ScheduleFactory
 
-pytestmark = [pytest.mark.cost("slow"), pytest.mark.django_db]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
 class Box(TypedDict):

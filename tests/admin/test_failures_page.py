@@ -148,7 +148,7 @@ def test_page_takes_as_many_queries_for_one_failure_as_for_many(login_with):
 
 
 @pytest.mark.django_db(transaction=True)
-@pytest.mark.cost("long")
+@pytest.mark.long
 def test_user_with_a_phone_requeues_what_failed(live_server, admin_client, tmp_path):
     fail("mail.send_" + "a_very_long_name_" * 10)
     with launch_browser(tmp_path) as page:

@@ -17,6 +17,7 @@ from backwave_django.jobs.payload.codec import encode_call
 from backwave_django.models import Job, Lease, Queue
 from backwave_django.monitor.jobs import selection
 from backwave_django.testing import Harness
+from tests.release.actions.world import HOUR, World, give_up
 from tests.support.admin.dashboard import fail, pump
 from tests.support.admin.waiting_jobs import order
 from tests.support.browser import launch_browser
@@ -33,11 +34,10 @@ from tests.support.factories import (
 )
 from tests.support.paths import ROOT
 from tests.support.pumps.attempts import temporary_job_type
-from tests.system.actions.world import HOUR, World, give_up
 from tests.tools.admin_tour import browser_tour, pages
 from tests.tools.admin_tour.incident import Incident
 
-pytestmark = pytest.mark.cost("slow")
+pytestmark = pytest.mark.slow
 needs_unfold = pytest.mark.skipif(
     not apps.is_installed("unfold"), reason="test_pages_work_in_django_unfold runs it"
 )
@@ -85,7 +85,7 @@ def failed(**values):
     return job
 
 
-@pytest.mark.cost("long")
+@pytest.mark.long
 def test_pages_keep_to_a_strict_policy_fit_a_phone_and_keep_nobody_out(page, live_server):
     flow = WorkflowFactory.create()
     payload = f'{{"args": [], "kwargs": {{"text": "{"long " * 4_000}"}}}}'
@@ -115,7 +115,7 @@ def test_pages_keep_to_a_strict_policy_fit_a_phone_and_keep_nobody_out(page, liv
     assert page.console_errors == []
 
 
-@pytest.mark.cost("long")
+@pytest.mark.long
 def test_dead_letters_are_requeued_by_keyboard_and_the_page_follows(page, live_server):
     failed(wire_name="mail.campaign")
     PumpFactory.create(seen_at=timezone.now() + timedelta(minutes=5))
@@ -134,7 +134,7 @@ def test_dead_letters_are_requeued_by_keyboard_and_the_page_follows(page, live_s
     assert page.console_errors == []
 
 
-@pytest.mark.cost("long")
+@pytest.mark.long
 def test_an_outage_is_handled_from_the_sidebar_with_a_pause_and_run_now(page, live_server):
     pump()
     job = fail("shop.charge", state="scheduled", max_attempts=2)
@@ -153,7 +153,7 @@ def test_an_outage_is_handled_from_the_sidebar_with_a_pause_and_run_now(page, li
     assert page.console_errors == []
 
 
-@pytest.mark.cost("long")
+@pytest.mark.long
 @needs_unfold
 def test_go_back_is_visible_in_django_unfold(page, live_server):
     for scheme in ("light", "dark"):
@@ -164,7 +164,7 @@ def test_go_back_is_visible_in_django_unfold(page, live_server):
         assert page.accessibility_violations("#content-main") == []
 
 
-@pytest.mark.cost("long")
+@pytest.mark.long
 @needs_unfold
 def test_every_page_opens_in_django_unfold(admin_client, transactional_db):
     Incident(dead=12)
@@ -174,7 +174,7 @@ def test_every_page_opens_in_django_unfold(admin_client, transactional_db):
         assert "backwave/themes.css" in response.text, address
 
 
-@pytest.mark.cost("long")
+@pytest.mark.long
 @pytest.mark.timeout(600)
 def test_pages_work_in_django_unfold(need_program):
     """The theme replaces the admin site when Django starts, so it needs a process of its own."""
@@ -185,7 +185,7 @@ def test_pages_work_in_django_unfold(need_program):
         test_every_page_opens_in_django_unfold,
         test_refresh_moves_the_progress_and_keeps_the_focus,
     )
-    options = ["--database=sqlite", "--tier=all", "-n0", "--ds=tests.tools.admin_tour.unfold"]
+    options = ["--database=sqlite", "--long", "-n0", "--ds=tests.tools.admin_tour.unfold"]
     names = [f"{__file__}::{test.__name__}" for test in tests]
     command = [sys.executable, "-m", "tests", *options, *names]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
@@ -211,7 +211,7 @@ def test_refresh_moves_the_progress_and_keeps_the_focus(page, live_server):
     assert page.console_errors == []
 
 
-@pytest.mark.cost("long")
+@pytest.mark.long
 def test_list_is_dense_and_live_but_moves_no_row_under_a_selection(page, live_server):
     JobFactory.create_batch(20, queue="webhooks")
     page.set_viewport(1366)
@@ -253,7 +253,7 @@ def test_page_announces_an_alert_under_the_pointer_and_says_why_it_stops(page, l
 
 @pytest.mark.timeout(600)
 @pytest.mark.database("sqlite")
-@pytest.mark.cost("long")
+@pytest.mark.long
 def test_every_page_fits_and_keeps_nobody_out_with_extreme_values(page, live_server):
     Incident(dead=12).add_extremes()
     found = []
@@ -291,7 +291,7 @@ def test_questions_are_answered_and_jobs_requeued_without_scripts(page, live_ser
     assert "Cancelled 12 jobs." in page.run("document.body.innerText")
 
 
-@pytest.mark.cost("long")
+@pytest.mark.long
 def test_one_of_two_racing_operators_wins(page, live_server, tmp_path, login_with):
     with launch_browser(tmp_path / "other") as other:
         other.log_in(login_with("view_queue", "pause_queue").cookies, live_server.url)
@@ -309,7 +309,7 @@ def test_one_of_two_racing_operators_wins(page, live_server, tmp_path, login_wit
     assert winners == [Queue.objects.get().pause_reason]
 
 
-@pytest.mark.cost("long")
+@pytest.mark.long
 def test_steps_fit_a_phone_and_keep_nobody_out(page, live_server):
     with Harness() as harness, temporary_job_type(order) as job:
         handle = job.enqueue()
@@ -325,7 +325,7 @@ def test_steps_fit_a_phone_and_keep_nobody_out(page, live_server):
             )
 
 
-@pytest.mark.cost("long")
+@pytest.mark.long
 def test_add_buttons_leave_the_live_updates_checkbox_free(page, live_server):
     overlaps = """(() => {
       const [button, label] = [".object-tools a", ".bw-live label"]
@@ -366,7 +366,7 @@ def test_dashboard_is_stale_and_sends_no_mail_while_the_database_is_down(
     assert banners() == ["Nothing needs"]
 
 
-@pytest.mark.cost("long")
+@pytest.mark.long
 def test_pages_of_parts_and_reruns_are_accessible_and_the_command_follows_the_form(
     page, live_server, tmp_path
 ):
@@ -444,7 +444,7 @@ def test_long_search_continues_to_its_end_or_a_full_page(page, live_server, matc
     assert page.console_errors == []
 
 
-@pytest.mark.cost("long")
+@pytest.mark.long
 def test_long_search_is_stopped_and_continued_by_keyboard(page, live_server, matches, tmp_path):
     page.set_viewport(1280)
     page.call("Fetch.enable", patterns=[{"urlPattern": "*after=*"}])  # holds these requests
@@ -471,7 +471,7 @@ def test_long_search_is_stopped_and_continued_by_keyboard(page, live_server, mat
     page.save_screenshot(tmp_path / "complete.png", tall=600)
 
 
-@pytest.mark.cost("long")
+@pytest.mark.long
 def test_long_search_continues_by_a_link_without_javascript(page, live_server, matches):
     page.call("Emulation.setScriptExecutionDisabled", value=True)
     page.open(f"{live_server.url}{JOB_LIST}?tag=a=b")

@@ -15,7 +15,7 @@ from tests.support import factories as f
 from tests.tools.admin_tour import pages, timings
 from tests.tools.admin_tour.incident import Incident
 
-pytestmark = [pytest.mark.cost("slow"), pytest.mark.django_db]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
 @pytest.mark.django_db(transaction=True)

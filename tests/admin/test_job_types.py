@@ -20,7 +20,7 @@ from testproject.shop.models import Order
 from tests.admin.conftest import checked_html, confirm_action, flash_messages
 from tests.support.factories import AttemptCountFactory
 
-pytestmark = [pytest.mark.cost("slow"), pytest.mark.django_db]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 VIEW = "view_jobtype"
 LIST = reverse("admin:backwave_jobtype_changelist")

@@ -13,7 +13,7 @@ from backwave_django.models import Limit, OperatorAction, Queue
 from tests.admin.conftest import VIEW_PERMISSIONS, checked_html, confirm_action, flash_messages
 from tests.support.factories import BucketFactory, LeaseFactory, LimitFactory, QueueFactory
 
-pytestmark = [pytest.mark.cost("slow"), pytest.mark.django_db]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 QUEUES = reverse("admin:backwave_queue_changelist")
 WINDOW = reverse("admin:backwave_queue_window", args=["mail"])

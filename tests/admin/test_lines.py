@@ -16,8 +16,8 @@ from backwave_django.monitor.jobs.lines import stopped_by_condition
 from backwave_django.testing import Harness
 from testproject.shop.models import Customer, Order
 from tests.admin.conftest import checked_html
+from tests.release.projects.projects import run
 from tests.support.browser import launch_browser
-from tests.system.projects.projects import run
 
 
 @pytest.fixture
@@ -95,7 +95,6 @@ def test_workflow_step_is_in_line_behind_a_job_that_is_being_cancelled(admin_cli
     assert "in line</span>" in checked_html(pages[0])
 
 
-@pytest.mark.database(each=True)
 def test_alert_and_its_command_cover_the_jobs_that_expired_in_line(
     harness, admin_client, line, delivered
 ):
@@ -111,7 +110,6 @@ def test_alert_and_its_command_cover_the_jobs_that_expired_in_line(
     assert delivered == list(range(12))
 
 
-@pytest.mark.database(each=True)
 @pytest.mark.database("postgresql")
 def test_dead_letters_are_read_once_for_all_expired_jobs(db):
     assert "hashed SubPlan" in Job.objects.filter(stopped_by_condition("deliver:abc")).explain()
@@ -127,7 +125,7 @@ def jazzmin(settings, monkeypatch, tmp_path):
     settings.TEMPLATES, settings.STATIC_ROOT = settings.TEMPLATES, settings.STATIC_ROOT
 
 
-@pytest.mark.cost("long")
+@pytest.mark.long
 @pytest.mark.usefixtures("jazzmin", "line")
 def test_save_button_stays_beside_the_form_under_jazzmin(
     live_server, admin_client, order, tmp_path

@@ -11,7 +11,7 @@ from tests.admin.conftest import checked_html
 from tests.support.factories import JobFactory, WorkflowFactory
 from tests.tools.admin_tour.pages import url
 
-pytestmark = [pytest.mark.cost("slow"), pytest.mark.django_db]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 WORKFLOWS = url("workflow_changelist")
 

@@ -11,7 +11,7 @@ from tests.support.factories import JobFactory, QueueFactory
 from tests.tools.admin_tour.pages import url
 
 pytestmark = [
-    pytest.mark.cost("slow"),
+    pytest.mark.slow,
 ]
 
 

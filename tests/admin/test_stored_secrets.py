@@ -17,7 +17,7 @@ from tests.support.factories import JobFactory, WorkflowFactory
 from tests.support.pumps.attempts import temporary_job_type
 from tests.tools.admin_tour.pages import url
 
-pytestmark = [pytest.mark.cost("slow"), pytest.mark.django_db]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
 def test_a_password_in_an_error_is_masked_but_the_source_line_is_not(admin_client):

@@ -26,7 +26,7 @@ from tests.support.factories import (
     WorkflowFactory,
 )
 
-pytestmark = [pytest.mark.cost("slow"), pytest.mark.django_db]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
 def url(name, *keys):

@@ -21,7 +21,7 @@ from tests.support.admin import schedules
 from tests.support.admin.forms import Form, log_in
 from tests.support.factories import ScheduleFactory
 
-pytestmark = [pytest.mark.cost("slow"), pytest.mark.django_db]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 calls = []
 ZURICH_NOON = datetime(2027, 3, 1, 12, 0, 0, 5, tzinfo=ZoneInfo("Europe/Zurich"))

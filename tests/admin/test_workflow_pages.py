@@ -97,7 +97,6 @@ def add_documents(harness, count):
     return url("change", flow.id)
 
 
-@pytest.mark.database(each=True)
 def test_large_workflow_has_its_failure_first_and_filters_and_pages(admin_client, harness):
     page = add_documents(harness, 30)
 
@@ -237,7 +236,6 @@ def test_two_half_done_steps_of_four_fill_a_quarter_of_the_bar(login_with, permi
     assert ("&lt;b&gt;Tried" in text, "hunter2" in text) == (bool(permissions), False)
 
 
-@pytest.mark.database(each=True)
 def test_page_does_no_work_for_each_step_that_is_not_under_way(login_with, monkeypatch):
     monkeypatch.setattr("backwave_django.monitor.workflows.MAX_NODES", 30)  # the diagram's limit
     client = login_with(*LOOK)
@@ -256,7 +254,6 @@ def test_page_does_no_work_for_each_step_that_is_not_under_way(login_with, monke
     assert count_calls(400) - count_calls(100) < 900
 
 
-@pytest.mark.database(each=True)
 def test_page_counts_the_parts_of_a_step_as_progress_of_does(login_with, harness):
     @backwave.job("tests.workflow_pages.half")
     def half(ctx=backwave.context()):

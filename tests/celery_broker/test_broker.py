@@ -213,7 +213,6 @@ def test_a_chord_gives_its_body_the_results_in_order(harness):
     assert not CeleryPart.objects.exists()
 
 
-@pytest.mark.database(each=True)
 def test_a_frozen_chord_runs_again_although_a_member_ends_while_it_is_sent(harness):
     def run_at_once(**_message):
         signals.after_task_publish.disconnect(run_at_once)

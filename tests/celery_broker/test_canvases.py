@@ -99,7 +99,6 @@ def test_what_waits_for_a_failed_task_fails_and_a_requeue_repairs_it(t, harness,
     assert result.get(timeout=1) == expected
 
 
-@pytest.mark.database(each=True)
 def test_a_chord_fails_again_until_each_failed_member_is_requeued(t, harness):
     result = chord([t.bad(), t.bad()], t.echo().on_error(t.note.si("errback"))).delay()
     harness.run_until_idle()

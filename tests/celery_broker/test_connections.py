@@ -126,7 +126,7 @@ def test_each_call_returns_the_connection_that_it_took_from_the_pool(run):
     run(FROM_THREADS, settings=POOL)
 
 
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 def test_states_inside_a_transaction_share_one_connection(run):
     run(IN_A_TRANSACTION)
 

@@ -28,9 +28,9 @@ from tests.support.waiting import PATIENCE_SECONDS, until
 
 #: The tests of these settings need a worker's processes.
 SHOWN_ELSEWHERE = {
-    "worker_concurrency": "system/processes/features/test_celery_pools.py",
-    "worker_max_tasks_per_child": "system/processes/features/test_celery_pools.py",
-    "worker_max_memory_per_child": "system/processes/features/test_environment.py",
+    "worker_concurrency": "release/processes/features/test_celery_pools.py",
+    "worker_max_tasks_per_child": "release/processes/features/test_celery_pools.py",
+    "worker_max_memory_per_child": "release/processes/features/test_environment.py",
     "worker_redirect_stdouts": "celery_broker/test_worker.py",
     "worker_redirect_stdouts_level": "celery_broker/test_worker.py",
 }

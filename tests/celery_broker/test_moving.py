@@ -7,12 +7,12 @@ from contextlib import closing
 
 import pytest
 
+from tests.release.docs.pages import Guide
+from tests.release.message_brokers.brokers import Redis
 from tests.support.celery.site import Site
 from tests.support.waiting import until
-from tests.system.docs.pages import Guide
-from tests.system.message_brokers.brokers import Redis
 
-pytestmark = [pytest.mark.cost("slow"), pytest.mark.database("sqlite")]
+pytestmark = [pytest.mark.slow, pytest.mark.database("sqlite")]
 GUIDE = Guide("integrate/come-from-celery.md")
 
 OLD = """
@@ -98,7 +98,7 @@ def finish(site, queues, expected):
         worker.wait(60)
 
 
-@pytest.mark.cost("long")
+@pytest.mark.long
 def test_the_move_leaves_no_task_in_redis(site, broker):
     import redis  # noqa: PLC0415 - only the extra dev installs it
 
@@ -127,7 +127,7 @@ def test_the_move_leaves_no_task_in_redis(site, broker):
     assert (left(site, broker), set(notes(site))) == (set(), expected | {"mail"})
 
 
-@pytest.mark.cost("long")
+@pytest.mark.long
 def test_an_earlier_app_may_probe_the_broker_and_the_backend(site):
     (site.place / "accounts/apps.py").write_text(PROBE)
     advice = "CELERY_RESULT_BACKEND=cache+memory://"
@@ -139,7 +139,7 @@ def test_an_earlier_app_may_probe_the_broker_and_the_backend(site):
     site.run("django", "check")
 
 
-@pytest.mark.cost("long")
+@pytest.mark.long
 def test_new_processes_of_the_pool_do_not_repeat_the_warnings(site):
     site.configure('CELERY_BROKER_TRANSPORT_OPTIONS = {"pool": "prefork", "global_keyprefix": "a"}')
     site.configure("CELERY_WORKER_CONCURRENCY = CELERY_WORKER_MAX_TASKS_PER_CHILD = 1")

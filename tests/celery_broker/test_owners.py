@@ -10,7 +10,6 @@ from backwave_django.testing import Harness
 from tests.support.celery.mill import work
 from tests.support.tables import find_columns_with
 
-pytestmark = pytest.mark.database(each=True)
 MARKER = "zq7marker"
 
 

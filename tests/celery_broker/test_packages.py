@@ -8,10 +8,10 @@ import sys
 import django
 import pytest
 
+from tests.release.projects.projects import run
 from tests.support.paths import ROOT
-from tests.system.projects.projects import run
 
-pytestmark = pytest.mark.cost("slow")
+pytestmark = pytest.mark.slow
 
 # Without dependencies, because django-celery-beat would install a Django of its own choice.
 PACKAGES = (
@@ -106,7 +106,7 @@ OUTPUT = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
 
 
 @pytest.mark.database("postgresql")
-@pytest.mark.cost("long")
+@pytest.mark.long
 def test_post_office_results_and_beat_run_unedited(tmp_path, postgres_server):
     install(tmp_path / "packages", "--no-deps", *PACKAGES)
     (tmp_path / "site_settings.py").write_text(SETTINGS)
@@ -142,7 +142,7 @@ def double(number):
 
 
 @pytest.mark.database("sqlite")
-@pytest.mark.cost("long")
+@pytest.mark.long
 def test_the_guide_works_with_only_the_extras_that_it_names(tmp_path):
     guide = (ROOT / "docs/how-to/integrate/come-from-celery.md").read_text()
     extras = re.search(r"pip install '\.(\[.*?\])'", guide)[1]

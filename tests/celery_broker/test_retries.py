@@ -221,7 +221,6 @@ def test_a_retry_in_the_last_attempt_of_a_job_is_a_new_job(make_app, harness):
     assert ([job.state for job in jobs], result.state) == (["cancelled", "scheduled"], "RETRY")
 
 
-@pytest.mark.database(each=True)
 def test_a_secret_that_a_retry_replaces_stays_masked(make_app, harness, admin_client):
     def sync(self, api_token, page):
         logging.getLogger("forge").warning("sending %s", api_token)

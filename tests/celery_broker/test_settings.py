@@ -10,7 +10,7 @@ from django.core import checks
 
 from backwave_django.celery_broker import checks as ours
 from backwave_django.celery_broker.worker import get_prefork_settings
-from tests.system.docs.pages import Guide
+from tests.release.docs.pages import Guide
 
 pytestmark = pytest.mark.django_db
 

@@ -6,11 +6,11 @@ import sys
 
 import pytest
 
+from tests.release.projects.projects import run
 from tests.support.celery.site import Site
 from tests.support.paths import ROOT
-from tests.system.projects.projects import run
 
-pytestmark = pytest.mark.cost("slow")
+pytestmark = pytest.mark.slow
 
 APART = """
 DATABASES["jobs"] = environ.Env.db_url_config(%r)
@@ -103,7 +103,7 @@ def results_package(tmp_path_factory):
     return f"import sys; sys.path.append({str(place)!r})"
 
 
-@pytest.mark.cost("long")
+@pytest.mark.long
 @pytest.mark.database("sqlite")
 def test_a_new_database_is_migrated_and_the_program_celery_works_on_it(site):
     site.configure('CELERY_BEAT_SCHEDULER = "celery.beat:Scheduler"')
@@ -171,7 +171,7 @@ def test_refusal_names_the_setting_if_only_a_job_module_imports_celery(site):
 
 
 @pytest.mark.parametrize("backend", ["backwave", "django-db"])
-@pytest.mark.cost("long")
+@pytest.mark.long
 def test_jobs_have_a_database_of_their_own(site, postgres_server, results_package, backend):
     shop, jobs = (postgres_server.create_database(f"{each}_{backend[:6]}") for each in "ab")
     site.configure(f'DATABASES["default"] = environ.Env.db_url_config({shop!r})')
@@ -188,7 +188,7 @@ def test_jobs_have_a_database_of_their_own(site, postgres_server, results_packag
 
 
 @pytest.mark.database("sqlite")
-@pytest.mark.cost("long")
+@pytest.mark.long
 def test_a_requeued_member_counts_once_in_a_chord_of_django_db(site, results_package):
     site.configure(results_package + DJANGO_DB)
     site.run("django", "migrate")

@@ -83,7 +83,7 @@ def test_without_handlers_of_the_project_a_tasks_log_is_shown(start, capfd, monk
 
 
 @pytest.mark.parametrize("pool", ["prefork", "threads"])
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 def test_the_signals_of_logging_are_sent_or_named_by_a_check(start, pool):
     names = []
 

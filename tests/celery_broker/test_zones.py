@@ -12,7 +12,7 @@ from backwave_django.store import default_store
 from backwave_django.store.declared_schedules import sync_schedules
 from backwave_django.testing import Harness
 
-pytestmark = pytest.mark.cost("slow")
+pytestmark = pytest.mark.slow
 
 SUNDAY = datetime(2026, 11, 1, 12, tzinfo=UTC)
 

@@ -184,7 +184,7 @@ def test_a_pump_commits_although_the_server_chains_transactions(execute):
 
 
 @pytest.mark.database("postgresql")
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 def test_an_asynchronous_standby_is_named_at_the_start_and_once_by_the_doctor(
     postgres_server, child_environ
 ):

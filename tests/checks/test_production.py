@@ -36,7 +36,6 @@ def test_recommended_settings_close_all_points(settings):
 
 
 @pytest.mark.django_db
-@pytest.mark.database(each=True)
 @pytest.mark.parametrize("tags", [None, ["backwave"]])
 def test_no_check_connects_unless_a_database_is_named(django_db_blocker, tags):
     checks.run_checks(tags=["models"])  # Django's own checks ask some servers for their features.
@@ -75,7 +74,6 @@ def reuse_messages():
 
 
 @pytest.mark.django_db
-@pytest.mark.database(each=True)
 def test_only_mysql_opens_a_connection_per_attempt_by_default(settings):
     settings.BACKWAVE = {}
     assert bool(reuse_messages()) == (connection.vendor == "mysql")

@@ -206,7 +206,7 @@ def test_function_without_source_is_left_alone(check):
     check(f"exec({FUNCTION + indent('charge.enqueue(7)' + WAIT, '  ')!r})")
 
 
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 def test_celery_task_before_a_wait_is_reported_unless_it_may_drop_duplicates(check):
     check("""
 import celery

@@ -11,7 +11,7 @@ import pytest
 from backwave_django.core.cron import Cron
 from tests.support.paths import ROOT
 
-pytestmark = pytest.mark.cost("long")
+pytestmark = pytest.mark.long
 
 DOCS = ROOT / "docs"
 QUARTER = timedelta(minutes=15)

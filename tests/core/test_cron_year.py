@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from backwave_django.core.cron import Cron
 
-pytestmark = pytest.mark.cost("long")
+pytestmark = pytest.mark.long
 
 QUARTER = timedelta(minutes=15)
 ZONES = (

@@ -20,8 +20,6 @@ from backwave_django.models import Checkpoint
 from backwave_django.testing import Harness
 from tests.support.store.races import in_threads
 
-pytestmark = pytest.mark.database(each=True)
-
 NOON = datetime(2031, 3, 1, 12, tzinfo=UTC)
 
 

@@ -80,7 +80,7 @@ def draw_workflow(random):
 
 
 @pytest.mark.parametrize("seed", long_except(range(COUNT), *range(COUNT // 3)))
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 def test_no_step_starts_before_those_that_it_comes_after(seed):
     steps, holders = draw_workflow(Random(seed))  # noqa: S311 - no secret
     ran.clear()

@@ -67,8 +67,7 @@ def test_histories_take_the_same_queries_for_any_number_of_jobs(send, harness):
     assert [each.record.waiting_for for each in histories] == [(), (), ("answer",)] * 4
 
 
-@pytest.mark.cost("slow")
-@pytest.mark.database(each=True)
+@pytest.mark.slow
 def test_page_of_a_subject_is_read_from_its_index(send, request):
     send.options(about="ada").enqueue_many([("hello",)] * 30)
     *_, last = send.options(about="bob").enqueue_many([("hello",)] * 1500)

@@ -145,7 +145,7 @@ def find_all(pattern, strings):
     return found
 
 
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 def test_each_function_that_a_message_names_exists(strings):
     pattern = r"(?:@|[ =`])backwave\.([a-z_]+(?=\()|[A-Z][a-z]\w+)|@backwave\.(\w+)"
     names = {"".join(groups) for groups in find_all(pattern, strings)}
@@ -156,7 +156,7 @@ def test_each_function_that_a_message_names_exists(strings):
     assert find_all(r"\boperations\.(\w+)", strings) - set(dir(backwave.operations)) == set()
 
 
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 def test_each_command_and_flag_that_a_message_names_exists(strings):
     flags = {
         name: set(load_command_class(app, name).create_parser("", name)._option_string_actions)

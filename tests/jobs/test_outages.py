@@ -194,7 +194,6 @@ def test_dashboard_shows_a_long_outage_once(vendor, harness, admin_client):
         assert [row.code for row in rows if row.code in {"outage", "held"}] == ["outage"]
 
 
-@pytest.mark.database(each=True)
 @pytest.mark.parametrize("signal", [backwave.Snooze, backwave.RetryAfter])
 def test_lift_makes_only_the_jobs_due_that_met_the_outage(vendor, harness, signal):
     vendor.error = backwave.Snooze(600)

@@ -149,7 +149,7 @@ def test_runs_that_a_clock_change_takes_are_logged(caplog):
     assert caplog.text.count("schedule 'report:7' loses runs") == 1
 
 
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 def test_nothing_reads_all_schedules_and_problems_among_them_are_found(admin_client):
     save()
     copy_schedule(3000)
@@ -181,7 +181,6 @@ def test_preflight_finds_each_shape_of_call_that_the_code_cannot_run():
     assert [each.schedule for each in monitor.find_unrunnable_work()[0]] == ["c"]
 
 
-@pytest.mark.database(each=True)
 @pytest.mark.django_db(transaction=True)
 def test_concurrent_saves_of_one_name_all_succeed():
     barrier = threading.Barrier(3, timeout=PATIENCE_SECONDS)
@@ -201,13 +200,12 @@ def test_concurrent_saves_of_one_name_all_succeed():
     assert (Schedule.objects.count(), Job.objects.count()) == (4, 24)
 
 
-@pytest.mark.database(each=True)
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize(
     "count",
     [
-        pytest.param(1000, marks=pytest.mark.cost("slow")),
-        pytest.param(10_000, marks=pytest.mark.cost("long")),
+        pytest.param(1000, marks=pytest.mark.slow),
+        pytest.param(10_000, marks=pytest.mark.long),
     ],
 )
 @pytest.mark.timeout(600)

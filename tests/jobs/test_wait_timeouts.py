@@ -13,8 +13,6 @@ from backwave_django.models import Job
 from backwave_django.monitor.jobs import timeouts
 from backwave_django.testing import Harness
 
-pytestmark = pytest.mark.database(each=True)
-
 SLOW_QUERIES = {
     "postgresql": "SELECT pg_sleep(20)",
     "mysql": "SELECT 1 FROM (SELECT 1 AS n UNION SELECT 2) t WHERE SLEEP(10) = n",

@@ -10,7 +10,7 @@ from backwave_django.models import Job
 from backwave_django.testing import Harness
 from tests.support.factories import JobFactory, LeaseFactory, WorkflowFactory
 
-pytestmark = [pytest.mark.django_db, pytest.mark.database(each=True)]
+pytestmark = pytest.mark.django_db
 
 broken, done = set(), []
 ALL = ["charge", "check", "remind", "ship"]

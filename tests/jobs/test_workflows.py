@@ -266,7 +266,7 @@ def test_after_mode_is_never_taken_for_an_argument():
             flow.add(any_keywords, after=first, after_mode="on_any")
 
 
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 def test_too_many_long_step_names_are_refused_before_anything_is_sent(django_assert_num_queries):
     def add_steps():
         with backwave.workflow("huge") as flow:

@@ -25,7 +25,7 @@ from tests.mail.conftest import (
 from tests.support.mail.strategies import DjoserStyleMessage, messages
 
 pytestmark = [
-    pytest.mark.cost("slow"),
+    pytest.mark.slow,
     pytest.mark.filterwarnings("ignore:MIMEBase attachments are deprecated"),
 ]
 #: What Django makes up for each send.
@@ -81,7 +81,7 @@ def test_smtp_server_gets_the_same_bytes(smtp, harness, message):
     compare(message, harness, take)
 
 
-@pytest.mark.cost("long")
+@pytest.mark.long
 @pytest.mark.parametrize("provider", ["mailgun", "mandrill"], indirect=True)
 @example_budget(60)
 @given(message=messages())

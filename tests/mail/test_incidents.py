@@ -229,7 +229,7 @@ def test_new_schedule_may_wait_for_a_rollout_but_not_forever(shop):
     assert (shop.work(3), shop.codes(severe=True)) == ([NEW], ["schedule"])
 
 
-@pytest.mark.parametrize("types", [5, pytest.param(205, marks=pytest.mark.cost("long"))])
+@pytest.mark.parametrize("types", [5, pytest.param(205, marks=pytest.mark.long)])
 def test_dead_letter_beside_retried_types_is_in_every_list(shop, admin_client, types):
     shop.pay.options(retry=ONCE).enqueue()
     shop.work(1)
@@ -314,7 +314,6 @@ def test_only_a_function_that_asks_hears_of_the_end(shop, settings, function, ex
     assert calls == expected
 
 
-@pytest.mark.database(each=True)
 @pytest.mark.parametrize("end", ["shutdown", "crash", "deleted lease", "deadline"])
 def test_dead_letter_without_an_exception_is_reported(shop, admin_client, end):
     @backwave.job("incidents.charge", at_most_once=end != "deadline")
@@ -396,7 +395,6 @@ def test_subject_names_hung_and_unroutable_types(shop):
     assert shop.wait(2) == ["2 new problems (incidents.pay, new)"]
 
 
-@pytest.mark.database(each=True)
 def test_suspect_that_waits_for_its_trial_needs_a_slot_but_is_not_running_or_hung(shop):
     fill_the_only_slot_for_hours(shop, trial="waiting")
     assert shop.codes() == []
@@ -445,7 +443,6 @@ def count_attempts(shop, kinds_by_minutes_ago):
         f.AttemptCountFactory(wire_name="incidents.pay", kind=kind, period=period)
 
 
-@pytest.mark.database(each=True)
 @pytest.mark.parametrize(("minutes_since_success", "mails"), [(20, 1), (240, 1), (400, 0)])
 def test_acknowledgement_does_not_silence_a_later_outage(
     shop, admin_client, minutes_since_success, mails

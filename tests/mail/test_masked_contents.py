@@ -45,7 +45,6 @@ def test_support_finds_a_password_reset_but_cannot_read_or_search_its_link(
         assert [each.id for each in backwave.find_jobs(search=words)] == [job.pk]
 
 
-@pytest.mark.database(each=True)
 def test_search_leaves_ten_thousand_other_mails_to_the_database():
     for address in ("other@example.com", "ada@example.com"):
         send_mail("Your receipt", "Thank you.", "shop@example.com", [address])

@@ -129,7 +129,7 @@ SCRIPTS = st.fixed_dictionaries(
 )
 
 
-@pytest.mark.cost("long")
+@pytest.mark.long
 @example_budget(60)
 @given(count=st.integers(1, 5), script=SCRIPTS, from_beginning=st.booleans())
 @example(count=2, script={PEOPLE[0]: [552]}, from_beginning=False)

@@ -1,1 +1,1 @@
-"""Tests of the management commands. They change data, so CI also runs them on PostgreSQL."""
+"""Tests of the management commands."""

@@ -5,7 +5,7 @@ import pytest
 import backwave_django as backwave
 from backwave_django import operations
 from backwave_django.testing import Harness
-from tests.system.actions.world import manage
+from tests.release.actions.world import manage
 
 
 @pytest.fixture

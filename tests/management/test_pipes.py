@@ -22,7 +22,7 @@ Command().run_from_argv(["manage.py", "lines"])
 """
 
 
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [1, 100_000])
 def test_a_command_exits_quietly_when_its_reader_has_gone(count):
     reader, writer = os.pipe()

@@ -145,7 +145,6 @@ def test_doctor_finds_rows_that_should_not_be(live_pump, clock):
     ]
 
 
-@pytest.mark.database(each=True)
 @pytest.mark.parametrize("child_state", ["scheduled", "dead_lettered"])
 def test_doctor_demands_no_purge_of_a_job_that_is_still_needed(live_pump, clock, child_state):
     ended_at = clock if child_state == "dead_lettered" else None

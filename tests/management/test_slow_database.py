@@ -7,11 +7,11 @@ import threading
 
 import pytest
 
+from tests.release.processes.faults.proxies import DatabaseProxy
 from tests.support.paths import ROOT
 from tests.support.waiting import until
-from tests.system.processes.faults.proxies import DatabaseProxy
 
-pytestmark = [pytest.mark.cost("long"), pytest.mark.database("postgresql")]
+pytestmark = [pytest.mark.long, pytest.mark.database("postgresql")]
 
 
 def manage(url, command):

@@ -1,1 +1,1 @@
-"""Tests of the migrations. Upgrades from each release are in ``tests/system/released``."""
+"""Tests of the migrations. Upgrades from each release are in ``tests/release/formats``."""

@@ -24,7 +24,7 @@ from tests.support.factories import (
 )
 from tests.support.monitor.failures import worst_failures
 
-pytestmark = pytest.mark.cost("slow")
+pytestmark = pytest.mark.slow
 
 
 BEFORE, AFTER = "0010_settings", "0011_one_kind_of_limit"
@@ -80,7 +80,7 @@ def test_limits_of_queues_get_their_keys_and_used_up_rates_their_buckets() -> No
     assert Queue.objects.count() == 3
 
 
-@pytest.mark.cost("long")
+@pytest.mark.long
 @pytest.mark.database("postgresql", "sqlite")  # No release had these tables on MySQL.
 def test_jobs_that_have_failed_for_good_are_failures() -> None:
     for fingerprint, kind, error in (

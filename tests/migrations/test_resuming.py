@@ -8,7 +8,7 @@ from django.db.migrations.recorder import MigrationRecorder
 from backwave_django.monitor.migrations import find_unapplied
 
 pytestmark = [
-    pytest.mark.cost("slow"),
+    pytest.mark.slow,
     pytest.mark.database("mysql"),
     pytest.mark.django_db(transaction=True),
 ]

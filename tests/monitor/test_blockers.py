@@ -24,7 +24,7 @@ from tests.support.builders import (
 )
 from tests.support.scale import IS_SCALED, SCALE
 
-pytestmark = [pytest.mark.django_db, pytest.mark.database(each=True), pytest.mark.cost("slow")]
+pytestmark = [pytest.mark.django_db, pytest.mark.slow]
 
 QUEUES = ("default", "mail")
 TYPES = ("shop.pack", "shop.ship")

@@ -32,7 +32,7 @@ from tests.support.scale import SCALE
 from tests.support.variants import long_except
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.cost("slow"), pytest.mark.django_db]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 BATCH = 40
 BATCHES = range(0, 3 * BATCH * SCALE, BATCH)
@@ -101,7 +101,7 @@ def test_all_who_are_asked_agree(seed, rf, admin_client):
         assert sum("backwave_" in query["sql"] for query in queries) <= 30
 
 
-@pytest.mark.cost("long")
+@pytest.mark.long
 @pytest.mark.parametrize("model", ["queue", "pump"])
 def test_people_who_may_see_neither_jobs_nor_schedules_read_no_job_types(
     model, client, django_user_model

@@ -36,7 +36,7 @@ from tests.admin.conftest import checked_html, confirm_action, flash_messages
 from tests.support import factories as f
 from tests.support.waiting import PATIENCE_SECONDS
 
-pytestmark = [pytest.mark.cost("slow"), pytest.mark.django_db(transaction=True)]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 ONCE = backwave.Retry(max_attempts=1)
 HOUR = timedelta(hours=1)

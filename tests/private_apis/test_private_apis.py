@@ -21,8 +21,8 @@ from backwave_django.private_apis import (
     PrivateLibraryApi,
     has_class_or_instance_attribute,
 )
+from tests.release.durable_functions.conftest import DAY, ctx, harness, last_error, start  # noqa: F401 - fixtures
 from tests.support.pumps.running import RunningNode
-from tests.system.durable_functions.conftest import DAY, ctx, harness, last_error, start  # noqa: F401 - fixtures
 
 PACKAGE = Path(backwave_django.__file__).parent
 LISTED = {api.name for api in PRIVATE_NAMES + PATCHES}
@@ -132,7 +132,7 @@ def inherited_names(kind):
     }
 
 
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 def test_source_uses_no_private_name_or_patch_that_the_list_lacks():
     found = {}
     for path in PACKAGE.rglob("*.py"):
@@ -166,7 +166,7 @@ def test_search_finds_each_form_of_use(source, name):
     assert foreign_names(source) == {name}
 
 
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 @pytest.mark.parametrize("api", PRIVATE_NAMES + PATCHES, ids=str)
 def test_library_still_has_the_name(api):
     module = api.owner.partition(":")[0]

@@ -15,7 +15,7 @@ from backwave_django.pumps.plans import (
     import_job_type_and_update_config,
     plan_node,
 )
-from tests.system.option_pairs.options import OPTION_CASES
+from tests.release.option_pairs.options import OPTION_CASES
 
 GROUPS = {
     "web": {"QUEUES": ["critical", "default"], "POOL_SIZE": 5, "PUMPS": 2},

@@ -71,7 +71,7 @@ def test_pumps_run_inside_the_lifespan_of_the_application():
 
 
 @pytest.mark.django_db(transaction=True)
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 def test_pumps_wait_for_their_migrations(caplog):
     applied = MigrationRecorder.Migration.objects.filter(app="backwave").latest("name")
     MigrationRecorder.Migration.objects.filter(pk=applied.pk).delete()

@@ -8,9 +8,9 @@ from sentry_sdk.integrations.dedupe import DedupeIntegration
 from sentry_sdk.integrations.logging import LoggingIntegration
 from sentry_sdk.transport import Transport
 
+from tests.release.processes.conftest import ledger, runner  # noqa: F401 - fixtures
+from tests.release.processes.studio.project import studio  # noqa: F401 - a fixture
 from tests.support.sentry.inbox import Inbox, fake_sentry_server
-from tests.system.processes.conftest import ledger, runner  # noqa: F401 - fixtures
-from tests.system.processes.studio.project import studio  # noqa: F401 - a fixture
 
 
 @pytest.fixture

@@ -18,13 +18,13 @@ from backwave_django.logs import SafeLogger
 from backwave_django.models import Job, Lease
 from backwave_django.store import default_store
 from backwave_django.testing import Harness
+from tests.release.processes.processes import enqueue_unknown
 from tests.support.factories import JobFactory
 from tests.support.pumps.attempts import temporary_job_type
 from tests.support.pumps.running import RunningNode
 from tests.support.sentry.inbox import IS_VERSION_2, error_name
 from tests.support.sentry.jobs import ONCE, TOKEN, TWICE, acharge, charge, configure, run_jobs
 from tests.support.waiting import until
-from tests.system.processes.processes import enqueue_unknown
 
 pytestmark = [
     pytest.mark.django_db(transaction=True),

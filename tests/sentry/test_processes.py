@@ -10,11 +10,11 @@ from django.utils import timezone
 import backwave_django as backwave
 from backwave_django import operations
 from backwave_django.models import Job
+from tests.release.docs.pages import Guide
+from tests.release.processes.studio.project import PREFORK
 from tests.support.sentry.inbox import IS_VERSION_2, Inbox, error_name, fake_sentry_server
-from tests.system.docs.pages import Guide
-from tests.system.processes.studio.project import PREFORK
 
-pytestmark = pytest.mark.cost("long")
+pytestmark = pytest.mark.long
 
 GUIDE = Guide("operate/monitor.md")
 PII_OPTIONS = {"send_default_pii": True} if IS_VERSION_2 else {}
@@ -22,7 +22,7 @@ PLAIN = "import sentry_sdk; sentry_sdk.init()"
 TRACING = "import sentry_sdk; sentry_sdk.init(traces_sample_rate=1.0)"
 ALL_DATA = f"import sentry_sdk; sentry_sdk.init(traces_sample_rate=1.0, **{PII_OPTIONS})"
 OLD_RECIPE = "from tests.support.sentry import old_recipe; old_recipe.init()"
-TASKS = "tests.system.processes.studio.jobs"
+TASKS = "tests.release.processes.studio.jobs"
 FETCH = """
 from urllib.parse import quote
 from urllib.request import urlopen
@@ -62,7 +62,6 @@ def failures(inbox):
     )
 
 
-@pytest.mark.about_memory
 def test_with_default_settings_each_final_failure_is_one_event(studio, inbox):
     studio.configure(PLAIN)
     enqueue(studio, "charge", "charge_task", "late_task", "charge_apart", "crash_apart")

@@ -143,7 +143,7 @@ def test_a_secret_is_in_no_output(assert_no_leak, place):
     assert_no_leak(place, "+/= é\\\"'<&%41\n🔑")
 
 
-@pytest.mark.cost("long")
+@pytest.mark.long
 @hypothesis_settings(
     max_examples=30,
     suppress_health_check=list(HealthCheck),

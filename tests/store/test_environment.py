@@ -62,7 +62,6 @@ def test_nothing_starts_in_the_database_of_another_environment(staging):
     assert_nothing_starts(staging)
 
 
-@pytest.mark.database(each=True)
 def test_nothing_starts_if_the_name_arrives_during_a_claim(open_store, monkeypatch):
     store = open_store(environment=None)
     JobFactory(due_at=T0)
@@ -170,7 +169,6 @@ def test_adopting_a_dump_without_a_name_fails(name, settings):
         call_command("backwave_adopt")
 
 
-@pytest.mark.database(each=True)
 def test_the_first_rollout_of_a_name_stops_nothing(settings, rf):
     quick = {"HEARTBEAT_INTERVAL": 0.05, "LEASE_DURATION": 60}
     with RunningNode(**quick) as old:
@@ -190,7 +188,6 @@ def test_the_first_rollout_of_a_name_stops_nothing(settings, rf):
             assert views.health(rf.get("/")).status_code == 200  # an old web server
 
 
-@pytest.mark.database(each=True)
 @pytest.mark.parametrize("name", [None, "staging"])
 def test_a_copy_from_the_middle_of_a_rollout_is_refused_until_it_is_adopted(name, store, settings):
     settings.BACKWAVE = {"ENVIRONMENT": name}
@@ -220,7 +217,6 @@ def dump_of_production(settings):
     return note.enqueue(1)
 
 
-@pytest.mark.database(each=True)
 @pytest.mark.parametrize("name", [None, "laptop"])
 def test_a_worker_with_debug_refuses_a_dump_until_it_is_adopted(dump_of_production, settings, name):
     settings.BACKWAVE = {"ENVIRONMENT": name}

@@ -62,7 +62,6 @@ def test_single_success_takes_the_short_report(store):
     assert Job.objects.get().state == "succeeded"
 
 
-@pytest.mark.database(each=True)
 @pytest.mark.parametrize(("children", "hints"), [(1, []), (2, []), (5, [5])])
 def test_pump_wakes_others_only_for_children_that_it_cannot_take(store, announced, children, hints):
     store.enqueue([new_job(1), *(new_job(2 + n, parents=edges_to(1)) for n in range(children))])
@@ -73,7 +72,6 @@ def test_pump_wakes_others_only_for_children_that_it_cannot_take(store, announce
     assert (len(claimed.jobs), announced) == (min(children, 3), hints)
 
 
-@pytest.mark.database(each=True)
 def test_child_in_another_queue_is_announced(store, announced):
     store.enqueue([new_job(1), new_job(2, queue="mail", parents=edges_to(1))])
     (first,) = store.claim(claim_request(), now=T0).jobs

@@ -1,7 +1,7 @@
 """A faster replacement for ``flush``, which empties the database after a test.
 
 Only tables that have rows are emptied. Content types and permissions, which ``flush`` deletes and
-recreates, are kept. ``tests/system/projects`` runs Django's own ``flush``.
+recreates, are kept. ``tests/release/projects`` runs Django's own ``flush``.
 """
 
 from contextlib import ExitStack

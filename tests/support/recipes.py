@@ -13,9 +13,9 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from tests.release.docs.pages import Guide
+from tests.release.projects.projects import NOT_INHERITED
 from tests.support.paths import ROOT
-from tests.system.docs.pages import Guide
-from tests.system.projects.projects import NOT_INHERITED
 
 SETTINGS = """
 import environ

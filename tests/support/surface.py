@@ -4,7 +4,7 @@ import re
 
 from tests.support.paths import ROOT
 
-SURFACE = ROOT / "tests/system/released/surface.txt"
+SURFACE = ROOT / "tests/release/formats/surface.txt"
 CHANGELOG = ROOT / "docs/changelog.md"
 
 

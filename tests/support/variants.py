@@ -11,8 +11,8 @@ CELERY_POOLS = [
 ]
 
 
-def long_except(values: Iterable[object], *in_ci: object) -> list[object]:
-    """Return the values for one parameter. Only the long tier runs those that are not ``in_ci``."""
-    values, long = list(values), pytest.mark.cost("long")
-    assert all(each in values for each in in_ci), f"{in_ci} are not all among {values}"
-    return [each if each in in_ci else pytest.param(each, marks=long) for each in values]
+def long_except(values: Iterable[object], *usual: object) -> list[object]:
+    """Return the values for one parameter. Those that are not ``usual`` are marked long."""
+    values, long = list(values), pytest.mark.long
+    assert all(each in values for each in usual), f"{usual} are not all among {values}"
+    return [each if each in usual else pytest.param(each, marks=long) for each in values]

@@ -94,7 +94,7 @@ def test_project_overrides_the_template(settings, tmp_path):
     assert render(urls=["/a"]) == "Ours: /a"
 
 
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 def test_bar_backs_off_during_an_outage_and_shows_messages_as_text(browser, live_server):
     answers["a"] = says("running", 30, "<b>rows")
     browser.open(f"{live_server}/?bar=a&next=/")
@@ -116,7 +116,7 @@ def test_bar_backs_off_during_an_outage_and_shows_messages_as_text(browser, live
     ]
 
 
-@pytest.mark.cost("long")
+@pytest.mark.long
 def test_each_bar_of_a_page_stops_at_its_end_and_says_why(browser, live_server):
     other_origin = live_server.url.replace("localhost", "127.0.0.1")
     ends = {
@@ -137,7 +137,7 @@ def test_each_bar_of_a_page_stops_at_its_end_and_says_why(browser, live_server):
     assert browser.run("[pauses(), document.querySelector(':indeterminate')]") == [[], None]
 
 
-@pytest.mark.cost("long")
+@pytest.mark.long
 def test_next_is_followed_once_and_only_if_it_is_an_ordinary_url(browser, live_server):
     answers["a"] = answers["b"] = says("succeeded", 100)
     browser.open(f"{live_server}/?bar=a&reload")
@@ -150,7 +150,7 @@ def test_next_is_followed_once_and_only_if_it_is_an_ordinary_url(browser, live_s
     assert browser.run("fetch('b').then(() => events)") == ["succeeded"]
 
 
-@pytest.mark.cost("long")
+@pytest.mark.long
 def test_next_loads_the_same_page_again_unless_it_is_only_a_fragment(browser, live_server):
     for next_url, loads in [("#result", 1), ("/?bar=a#result", 2)]:
         requests.clear()
@@ -164,7 +164,7 @@ def test_next_loads_the_same_page_again_unless_it_is_only_a_fragment(browser, li
         assert requests["page"] == loads
 
 
-@pytest.mark.cost("long")
+@pytest.mark.long
 def test_two_bars_of_one_quick_job_both_announce_its_end_once(browser, live_server):
     both_ended = "document.querySelectorAll('[data-state]').length === 2"
     answers["a"] = says("succeeded", 100)
@@ -176,7 +176,7 @@ def test_two_bars_of_one_quick_job_both_announce_its_end_once(browser, live_serv
     assert browser.run("events") == []
 
 
-@pytest.mark.cost("long")
+@pytest.mark.long
 def test_quick_second_run_under_the_same_url_goes_to_next_but_back_does_not(browser, live_server):
     answers["a"] = says("succeeded", 100)
     for _run in range(2):
@@ -191,7 +191,7 @@ def test_quick_second_run_under_the_same_url_goes_to_next_but_back_does_not(brow
     assert browser.run("events") == []
 
 
-@pytest.mark.cost("long")
+@pytest.mark.long
 @pytest.mark.parametrize("renew", ["location.reload()", "document.body.innerHTML = html"])
 def test_end_is_announced_again_only_after_the_user_has_acted(browser, live_server, renew):
     def events_of_new_bar():
@@ -208,7 +208,7 @@ def test_end_is_announced_again_only_after_the_user_has_acted(browser, live_serv
     assert [events_of_new_bar() for _ in range(3)] == [["failed"], [], []]
 
 
-@pytest.mark.cost("long")
+@pytest.mark.long
 def test_finished_bar_follows_a_new_url_as_when_a_page_is_morphed(browser, live_server):
     answers.update(a=says("failed"), b=says("running", 10))
     browser.open(f"{live_server}/?bar=a")
@@ -217,7 +217,7 @@ def test_finished_bar_follows_a_new_url_as_when_a_page_is_morphed(browser, live_
     assert poll(browser) == ["10% In progress…", 1000]
 
 
-@pytest.mark.cost("long")
+@pytest.mark.long
 def test_inserted_bar_has_one_request_at_a_time_until_it_is_removed(browser, live_server):
     gate = threading.Event()
     answers.update(a=says("gone"), b=lambda: gate.wait(PATIENCE_SECONDS) and says("waiting")())
@@ -231,7 +231,7 @@ def test_inserted_bar_has_one_request_at_a_time_until_it_is_removed(browser, liv
     assert (browser.run("pauses()"), requests["b"]) == ([], 2)
 
 
-@pytest.mark.cost("long")
+@pytest.mark.long
 def test_hidden_tab_polls_less_and_catches_up_when_it_is_shown(browser, live_server):
     answers["a"] = says("running")
     browser.open(f"{live_server}/?bar=a")

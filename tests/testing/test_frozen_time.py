@@ -81,7 +81,7 @@ with freezegun.freeze_time("2027-01-05"):
 """
 
 
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 def test_freezing_loads_none_of_our_modules():
     """They would keep the frozen classes in their tables, and so would the libraries they load."""
     command = [sys.executable, "-c", FREEZE_AFTER_STARTUP]

@@ -12,7 +12,7 @@ from backwave_django.models import Outcome
 from backwave_django.store import default_store
 from backwave_django.testing import Harness
 
-pytestmark = pytest.mark.cost("slow")
+pytestmark = pytest.mark.slow
 
 T0 = datetime(2026, 11, 2, 9, 0, tzinfo=UTC)
 OPERATOR = Actor(name="ops", reason="vendor asks")
@@ -54,7 +54,7 @@ def starts():
     return [(at - T0).total_seconds() for at in instants if at is not None]
 
 
-@pytest.mark.cost("long")
+@pytest.mark.long
 def test_declared_rate_of_ten_per_second_holds(harness):
     call.enqueue_many([()] * 150)
     harness.advance(seconds=10)

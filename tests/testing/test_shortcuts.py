@@ -12,7 +12,7 @@ from backwave_django.testing import Harness
 from backwave_django.testing.shortcuts import MAX_DUE_JOBS_READ
 from tests.support.pumps.attempts import temporary_job_type
 
-pytestmark = [pytest.mark.django_db, pytest.mark.database(each=True)]
+pytestmark = pytest.mark.django_db
 
 START = datetime(2025, 3, 1, tzinfo=UTC)
 #: PostgreSQL leases a job, and records its outcome, in one statement each.

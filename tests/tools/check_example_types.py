@@ -6,8 +6,8 @@ import sys
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from tests.release.docs.pages import FENCE, Guide
 from tests.support.paths import ROOT
-from tests.system.docs.pages import FENCE, Guide
 
 REFERENCE = ROOT / "docs/reference"
 HARNESS = "from backwave_django.testing import Harness\nharness: Harness\n"

@@ -36,7 +36,7 @@ REGISTERING_DECORATORS = ["@*register*", "@receiver", "@admin.display"]
 
 
 def _iter_names_used_elsewhere() -> Iterator[str]:
-    surface = ROOT / "tests/system/released/surface.txt"
+    surface = ROOT / "tests/release/formats/surface.txt"
     migrations = PACKAGE.glob("migrations/*.py")
     for path in (surface, *migrations, *PACKAGE.rglob("*.html"), *PACKAGE.rglob("*.txt")):
         yield from re.findall(r"\w+", path.read_text())

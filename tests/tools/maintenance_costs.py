@@ -13,8 +13,8 @@ from django.core.management import call_command
 from django.core.management.color import no_style
 from django.db import connection
 
+from tests.release.processes.faults.measurements.environment import print_line
 from tests.support.databases import database_server
-from tests.system.processes.faults.measurements.environment import print_line
 
 WORKFLOW_SIZE = 5_000
 

@@ -15,7 +15,7 @@ from textwrap import dedent, indent
 from typing import Any, get_overloads
 
 from backwave_django.jobs.declare.job_type import Declaration, JobType
-from tests.system.released.project.keeper.surface import INTERNAL, MODULES, RECEIVED, defined_in
+from tests.release.formats.project.keeper.surface import INTERNAL, MODULES, RECEIVED, defined_in
 
 #: The title of each page, and its names. A name that begins with a dot is a whole module.
 PAGES = {

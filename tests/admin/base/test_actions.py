@@ -17,7 +17,7 @@ from backwave_django.models import Limit, OperatorAction, Queue, Schedule
 from tests.admin.conftest import checked_html, confirm_action, create_row, flash_messages
 from tests.support.factories import ScheduleFactory
 
-pytestmark = pytest.mark.cost("slow")
+pytestmark = pytest.mark.slow
 
 
 ADMINS = [each for each in admin.site._registry.values() if isinstance(each, RowActionsAdmin)]

@@ -128,7 +128,7 @@ def changes_by(name):
     return OperatorAction.objects.filter(actor_name=name, result__in=["done", "requested"])
 
 
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ROW_ACTIONS)
 def test_form_that_is_sent_twice_acts_once_and_shows_that_result(name):
     url, values = prepare(name)
@@ -186,8 +186,7 @@ def assert_changed_exactly(job_ids, before, message):
     assert changes_by("maria").get(target_kind="jobs").after == {"done": len(job_ids)}
 
 
-@pytest.mark.cost("slow")
-@pytest.mark.database(each=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("is_ticked", [False, True], ids=["all", "ticked"])
 @pytest.mark.parametrize("action", BULK_ACTIONS)
 def test_bulk_action_that_is_sent_twice_acts_once_and_shows_that_result(action, is_ticked):
@@ -199,8 +198,7 @@ def test_bulk_action_that_is_sent_twice_acts_once_and_shows_that_result(action, 
     assert_changed_exactly(job_ids, before, first)
 
 
-@pytest.mark.cost("slow")
-@pytest.mark.database(each=True)
+@pytest.mark.slow
 @pytest.mark.parametrize("makes_a_mistake", [False, True], ids=["at once", "after a mistake"])
 @pytest.mark.parametrize("action", BULK_ACTIONS)
 def test_bulk_action_takes_only_counted_jobs_that_still_match(action, makes_a_mistake):

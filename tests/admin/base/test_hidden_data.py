@@ -140,7 +140,7 @@ def pages():
     ]
 
 
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 def test_every_marker_is_shown_to_a_user_with_all_permissions(login_with, pages):
     assert set(shown(without(login_with, ""), pages)) == {
         n for ns in PROTECTED.values() for n in ns

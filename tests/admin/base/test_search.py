@@ -19,7 +19,7 @@ from tests.support.factories import (
 )
 from tests.tools.admin_tour.pages import url
 
-pytestmark = [pytest.mark.cost("slow"), pytest.mark.django_db]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 LIST = url("job_changelist")
 

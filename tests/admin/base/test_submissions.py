@@ -15,7 +15,7 @@ from tests.support.admin.forms import Form, log_in
 from tests.support.admin.job_list import LIST, many
 from tests.support.waiting import PATIENCE_SECONDS
 
-pytestmark = pytest.mark.cost("slow")
+pytestmark = pytest.mark.slow
 
 LIMIT = reverse("admin:backwave_queue_limit", args=["mail"])
 
@@ -31,7 +31,6 @@ def on_summary(request):
     return connect
 
 
-@pytest.mark.database(each=True)
 @pytest.mark.django_db(transaction=True)
 def test_second_request_waits_for_the_result_of_the_first(on_summary, monkeypatch):
     # With several batches, two requests that both acted would share the jobs.

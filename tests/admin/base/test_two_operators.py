@@ -11,7 +11,7 @@ from django.urls import reverse
 from backwave_django.models import Job, OperatorAction
 from tests.support.factories import JobFactory, OutcomeFactory
 
-pytestmark = pytest.mark.cost("slow")
+pytestmark = pytest.mark.slow
 
 
 LIST = reverse("admin:backwave_job_changelist")

@@ -11,7 +11,7 @@ from tests.admin.conftest import checked_html, confirm_action
 from tests.support.factories import T0, JobFactory, ScheduleFactory
 from tests.tools.admin_tour.pages import url
 
-pytestmark = [pytest.mark.cost("slow"), pytest.mark.django_db]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 JOBS = url("job_changelist")
 NAME = "tests.admin.typed"

@@ -9,7 +9,7 @@ from django.urls import reverse
 from backwave_django.admin.base.pages import ReadOnlyAdmin
 from tests.support.factories import JobFactory, OperatorActionFactory, QueueFactory, ScheduleFactory
 
-pytestmark = [pytest.mark.cost("slow"), pytest.mark.django_db]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 ADMINS = [each for each in admin.site._registry.values() if isinstance(each, ReadOnlyAdmin)]
 EARLIEST, LATEST = (at.replace(tzinfo=UTC) for at in (datetime.min, datetime.max))  # noqa: DTZ901
@@ -43,7 +43,7 @@ def statuses(client, address):
 
 
 @pytest.mark.parametrize("model_admin", ADMINS, ids=lambda each: each.opts.model_name)
-@pytest.mark.cost("long")
+@pytest.mark.long
 def test_any_key_in_any_address_is_answered(admin_client, rows, model_admin):
     patterns = [str(pattern.pattern) for pattern in model_admin.urls]
     assert len(patterns) > 5
@@ -54,7 +54,7 @@ def test_any_key_in_any_address_is_answered(admin_client, rows, model_admin):
 
 
 @pytest.mark.parametrize("model_admin", ADMINS, ids=lambda each: each.opts.model_name)
-@pytest.mark.cost("long")
+@pytest.mark.long
 def test_any_value_of_any_parameter_is_answered(admin_client, rows, model_admin):
     for value in HOSTILE:
         together = "&".join(f"{parameter}={value}" for parameter in KNOWN)

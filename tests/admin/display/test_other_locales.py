@@ -14,7 +14,7 @@ from tests.support.factories import PumpFactory
 from tests.tools.admin_tour import pages
 from tests.tools.admin_tour.incident import Incident
 
-pytestmark = pytest.mark.cost("slow")
+pytestmark = pytest.mark.slow
 
 
 MARK = "\N{CURRENCY SIGN}"
@@ -32,7 +32,7 @@ class LocalisedAttributes(HTMLParser):
         self.found += [f"<{tag} {name}>" for name in marked - FOR_PEOPLE]
 
 
-@pytest.mark.cost("long")
+@pytest.mark.long
 @pytest.mark.django_db
 def test_no_page_localises_an_attribute_a_pid_or_an_id(admin_client, settings, monkeypatch):
     settings.LANGUAGE_CODE, settings.USE_THOUSAND_SEPARATOR = "de", True

@@ -16,7 +16,7 @@ from tests.support.admin.job_list import LIST, many
 from tests.support.factories import PumpFactory
 from tests.support.variants import long_except
 
-pytestmark = [pytest.mark.cost("slow"), pytest.mark.django_db]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 MORE = " More jobs match: repeat the action to continue."
 #: Each action with the state of its jobs, the values of its form, and its message.

@@ -127,7 +127,7 @@ def test_each_state_has_a_tab_with_its_own_jobs(login_with, state):
 
 
 @pytest.mark.parametrize("state", ["", *STATES])
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 def test_list_never_counts_skips_or_sorts_the_table(login_with, state):
     many(120, state="succeeded")
     many(60)

@@ -14,7 +14,7 @@ from tests.support.admin.forms import Form
 from tests.support.admin.job_list import LIST, many
 from tests.support.factories import LeaseFactory
 
-pytestmark = [pytest.mark.cost("slow"), pytest.mark.django_db, pytest.mark.database(each=True)]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
 @backwave.job("confirmed.step")

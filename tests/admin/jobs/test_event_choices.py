@@ -11,7 +11,7 @@ from backwave_django.testing import Harness
 from tests.admin.conftest import VIEW_PERMISSIONS, checked_html
 from tests.support.admin.forms import Form, log_in
 
-pytestmark = [pytest.mark.cost("slow"), pytest.mark.django_db]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
 class Verdict(Enum):

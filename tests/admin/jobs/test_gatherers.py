@@ -12,7 +12,7 @@ from backwave_django.models import Job
 from backwave_django.testing import Harness
 from tests.admin.conftest import checked_html, confirm_action, flash_messages
 
-pytestmark = [pytest.mark.django_db, pytest.mark.database(each=True)]
+pytestmark = pytest.mark.django_db
 
 broken = []
 

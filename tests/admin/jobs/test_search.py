@@ -17,7 +17,7 @@ from tests.support.admin.searches import FAILURES, LIST, found
 from tests.support.browser import launch_browser
 from tests.support.factories import FailureGroupFactory, JobFactory, OutcomeFactory
 
-pytestmark = [pytest.mark.cost("slow"), pytest.mark.django_db]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 KEY = UUID("6f1c2b9e-1d7a-4c55-9a3b-0e8d7c6b5a41")
 

@@ -24,7 +24,7 @@ from tests.support.factories import (
     ScheduleFactory,
 )
 
-pytestmark = [pytest.mark.cost("slow"), pytest.mark.django_db]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 LOG = reverse("admin:backwave_operatoraction_changelist")
 DEAD = f"{LIST}?state=dead_lettered&type=mail.*"

@@ -22,7 +22,7 @@ from tests.support.admin.searches import LIST, found
 from tests.support.factories import JobFactory, OutcomeFactory
 from tests.support.scale import SCALE
 
-pytestmark = [pytest.mark.cost("slow"), pytest.mark.django_db]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 SHOWN = """author_id authors authority keyword keywords s3_key s3Key cache_key idempotencyKey
     passengers passport bypass compass capital rapid api_version secretary tokenizer max_tokens

@@ -12,7 +12,7 @@ from backwave_django.store.declared_schedules import sync_schedules
 from backwave_django.testing import Harness
 from tests.support.admin.schedules import url
 
-pytestmark = [pytest.mark.django_db, pytest.mark.database(each=True)]
+pytestmark = pytest.mark.django_db
 
 
 def test_schedule_that_has_recovered_shows_its_success(admin_client):

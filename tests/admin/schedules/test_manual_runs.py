@@ -12,7 +12,7 @@ from backwave_django.testing import Harness
 from tests.admin.conftest import checked_html
 from tests.support.admin.schedules import url
 
-pytestmark = [pytest.mark.django_db, pytest.mark.database(each=True)]
+pytestmark = pytest.mark.django_db
 
 
 @backwave.job("tests.manual_runs.bill")

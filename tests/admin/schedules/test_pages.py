@@ -20,7 +20,7 @@ from tests.admin.conftest import checked_html, confirm_action, flash_messages
 from tests.support.admin.schedules import ADD, FORM, url
 from tests.support.factories import JobFactory, ScheduleFactory
 
-pytestmark = [pytest.mark.cost("slow"), pytest.mark.django_db]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 VIEW = (*LOOK, "view_schedule")
 LIST = reverse("admin:backwave_schedule_changelist")

@@ -13,7 +13,7 @@ from backwave_django.models import Schedule
 from tests.admin.conftest import checked_html, confirm_action
 from tests.support.admin.schedules import ADD, FORM, url
 
-pytestmark = [pytest.mark.cost("slow"), pytest.mark.django_db]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 MASK = "********"
 EDIT = url("edit", "mine")

@@ -11,6 +11,7 @@ from backwave_django.core.claim.tuning import ClaimTuning
 from backwave_django.core.limits.keys import LimitSpec, join_keys
 from backwave_django.core.limits.rates import Rate
 from backwave_django.core.store_settings import StoreSettings
+from tests.conformance.subjects import memory_subject
 from tests.support.builders import (
     MINUTE,
     SECOND,
@@ -21,7 +22,6 @@ from tests.support.builders import (
     succeeded,
 )
 from tests.support.memory_store.claims import MemoryClaimTables
-from tests.system.conformance.subjects import memory_subject
 
 NOW = T0 + MINUTE
 MOMENT = SECOND / 100

@@ -3,9 +3,9 @@
 import pytest
 
 from backwave_django.core.limits.keys import join_keys
+from tests.conformance.summaries import numbers
 from tests.core.claim.pumps import NOW
 from tests.support.builders import succeeded
-from tests.system.conformance.summaries import numbers
 
 
 @pytest.mark.parametrize("batch", [1, 7])

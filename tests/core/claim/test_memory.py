@@ -5,9 +5,9 @@ import pytest
 from backwave_django.core.limits.capacity import BlockedSubqueue, Reservation
 from backwave_django.core.limits.keys import join_keys
 from backwave_django.core.limits.subqueues import Subqueue
+from tests.conformance.summaries import numbers
 from tests.core.claim.pumps import NOW, customers
 from tests.support.builders import ACTOR, HOUR, SECOND, T0, new_job, succeeded
-from tests.system.conformance.summaries import numbers
 
 ROOM = 20
 

@@ -4,6 +4,7 @@ import pytest
 
 from backwave_django.core.claim.memory import ClaimCache
 from backwave_django.core.limits.keys import LimitSpec
+from tests.conformance.summaries import numbers
 from tests.core.claim.pumps import MOMENT, NOW, customers
 from tests.support.builders import (
     ACTOR,
@@ -17,7 +18,6 @@ from tests.support.builders import (
     released,
     succeeded,
 )
-from tests.system.conformance.summaries import numbers
 
 
 def stopped(count):

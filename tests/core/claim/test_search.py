@@ -7,6 +7,7 @@ import pytest
 from backwave_django.core.claim.memory import ClaimCache
 from backwave_django.core.claim.tables import Level, Survey
 from backwave_django.core.limits.keys import join_keys
+from tests.conformance.summaries import numbers
 from tests.core.claim.pumps import MOMENT, NOW, Watched, customers
 from tests.support.builders import (
     ACTOR,
@@ -19,7 +20,6 @@ from tests.support.builders import (
     new_job,
     succeeded,
 )
-from tests.system.conformance.summaries import numbers
 
 
 def test_full_vendor_costs_one_key_and_hides_no_other_job(pump):

@@ -21,7 +21,7 @@ from backwave_django.core.schedules.schedule import ScheduledRunStatus, Schedule
 from tests.support.core.maintenance import load
 from tests.support.memory_store import MemoryStore
 
-pytestmark = pytest.mark.cost("slow")
+pytestmark = pytest.mark.slow
 
 START = datetime(2027, 10, 31, 0, 30, tzinfo=UTC)  # clocks are set back in Berlin at one
 SECOND = timedelta(seconds=1)

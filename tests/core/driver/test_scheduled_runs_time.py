@@ -17,7 +17,7 @@ from backwave_django.core.schedules.schedule import ScheduleSpec
 from tests.support.core.maintenance import load
 from tests.support.memory_store import MemoryStore
 
-pytestmark = pytest.mark.cost("slow")
+pytestmark = pytest.mark.slow
 
 PUMP = UUID(int=7)
 SECOND = timedelta(seconds=1)

@@ -11,7 +11,7 @@ from backwave_django.core.schedules.rules import ScheduleRule, first_run_time
 from backwave_django.core.schedules.schedule import decide_schedule_run
 from tests.support.builders import schedule_row
 
-pytestmark = pytest.mark.cost("long")
+pytestmark = pytest.mark.long
 
 T0 = datetime(2027, 1, 1, tzinfo=UTC)
 YEAR = timedelta(days=365)

@@ -38,7 +38,6 @@ def fail_on(bad, calls, error=ValueError):
     return body
 
 
-@pytest.mark.database(each=True)
 def test_failed_item_ends_as_if_it_had_raised_alone(harness, calls):
     def body(ids, ctx):
         calls.append(ids)
@@ -76,7 +75,6 @@ def test_items_that_have_failed_together_retry_together(harness, calls):
 
 
 @pytest.mark.parametrize("error", [ValueError, backwave.GiveUp, backwave.Cancelled])
-@pytest.mark.database(each=True)
 def test_one_bad_item_is_isolated_and_no_good_job_waits(harness, calls, error):
     enqueue(declare(fail_on({77}, calls, error)), 200)
     harness.run_until_idle()
@@ -88,7 +86,7 @@ def test_one_bad_item_is_isolated_and_no_good_job_waits(harness, calls, error):
     assert len(calls) <= 45
 
 
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 def test_twenty_bad_items_among_two_thousand(harness, calls):
     bad = set(range(50, 2_000, 100))
     enqueue(declare(fail_on(bad, calls, backwave.GiveUp)), 2_000)
@@ -98,7 +96,7 @@ def test_twenty_bad_items_among_two_thousand(harness, calls):
     assert len(calls) <= 550
 
 
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 def test_outage_does_not_break_up_the_calls(harness):
     back_at = harness.now + timedelta(seconds=90)  # after the second attempt
     times = []
@@ -193,7 +191,6 @@ def test_returned_value_is_not_stored(harness, caplog):
     assert "store no output" in caplog.text
 
 
-@pytest.mark.database(each=True)
 def test_atomic_call_commits_each_item_exactly_once(transactional_db):
     def body(ids, _ctx):
         Group.objects.bulk_create(Group(name=str(item)) for item in ids)

@@ -24,7 +24,6 @@ def declare(calls, batch=BATCH, **options):
     return index
 
 
-@pytest.mark.database(each=True)
 def test_calls_are_full_and_in_order_and_keep_repeated_items(harness, calls):
     index = declare(calls)
     handles = [index.enqueue(ids) for ids in ([1], [2, 3], [1], [4], [5, 6, 7, 8], [9], [10])]
@@ -114,7 +113,6 @@ def test_worker_does_not_trust_the_stored_key(harness, calls, column):
     assert set(Job.objects.values_list("state", "spent")) == {("succeeded", 0)}
 
 
-@pytest.mark.database(each=True)
 def test_call_takes_jobs_that_only_wait_for_it_but_no_delayed_ones(harness, calls):
     index = declare(calls, backwave.Batch(5, wait=10))
     first = index.enqueue([1])
@@ -134,7 +132,6 @@ def test_call_takes_jobs_that_only_wait_for_it_but_no_delayed_ones(harness, call
     assert calls[1:] == [[5]]
 
 
-@pytest.mark.database(each=True)
 def test_database_adds_the_wait_in_each_kind_of_enqueue(transactional_db, calls):
     index = declare(calls, backwave.Batch(5, wait=10))
     index.enqueue([1])
@@ -144,7 +141,6 @@ def test_database_adds_the_wait_in_each_kind_of_enqueue(transactional_db, calls)
     assert waits == [timedelta(seconds=10)] * 4
 
 
-@pytest.mark.database(each=True)
 @pytest.mark.parametrize("is_bulk", [False, True])
 def test_wait_follows_the_quiet_period_of_a_debounce(harness, calls, is_bulk):
     batch = backwave.Batch(5, wait=10)
@@ -176,7 +172,6 @@ def test_running_until_idle_ends_the_waits(harness, calls):
     assert calls == [[0, 1], [2]]
 
 
-@pytest.mark.database(each=True)
 def test_call_counts_once_against_a_rate(harness, calls):
     index = declare(calls, limit=backwave.Limit("search", rate="1/minute", strict=False))
     index.enqueue_many([([number],) for number in range(12)])
@@ -269,7 +264,6 @@ def test_dependents_of_every_job_run(harness, calls):
     assert calls == [[0, 1], "a", "b"]
 
 
-@pytest.mark.database(each=True)
 def test_steps_wait_for_their_batch_after_their_parents(harness, calls):
     index = declare(calls, backwave.Batch(5, wait=10))
 
@@ -284,7 +278,6 @@ def test_steps_wait_for_their_batch_after_their_parents(harness, calls):
     assert calls == [[0, 1, 2]]
 
 
-@pytest.mark.database(each=True)
 def test_line_waits_for_its_batch_only_once(harness, calls):
     index = declare(calls, backwave.Batch(5, wait=10))
     for number in range(3):
@@ -293,7 +286,6 @@ def test_line_waits_for_its_batch_only_once(harness, calls):
     assert calls == [[0], [1], [2]]
 
 
-@pytest.mark.database(each=True)
 def test_dependent_does_not_wait_past_its_deadline(harness, calls):
     index = declare(calls, backwave.Batch(5, wait=10))
     parent = index.options(delay=50).enqueue([0])

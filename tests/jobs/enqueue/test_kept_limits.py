@@ -375,8 +375,7 @@ def test_health_finds_holders_that_gather_each_others_keys(harness):
 
 
 @pytest.mark.django_db(transaction=True)
-@pytest.mark.database(each=True)
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 @pytest.mark.parametrize("is_async", [False, True])
 def test_real_pumps_never_have_more_under_way_than_the_number(is_async):
     under_way, counts, lock = set(), [], threading.Lock()
@@ -403,7 +402,7 @@ def test_real_pumps_never_have_more_under_way_than_the_number(is_async):
 
 
 @pytest.mark.django_db(transaction=True)
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 def test_drain_ends_while_jobs_wait_behind_a_sleeping_holder():
     deploy(kept()).enqueue_many([("a",), ("b",)])
     with RunningNode(stop=PumpStopConditions(when_idle=True)) as node:

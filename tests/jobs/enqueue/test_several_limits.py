@@ -20,8 +20,8 @@ from backwave_django.monitor.health.stall_detector import StallDetector
 from backwave_django.monitor.limits import has_limit_key_condition
 from backwave_django.testing import Harness
 from tests.admin.conftest import confirm_action
+from tests.release.docs.conftest import project  # noqa: F401 - It forgets the job types of a test.
 from tests.support.builders import ACTOR
-from tests.system.docs.conftest import project  # noqa: F401 - It forgets the job types of a test.
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("project")]
 

@@ -11,8 +11,8 @@ from django.utils import timezone
 import backwave_django as backwave
 from backwave_django import Limit, models, monitor
 from tests.admin.conftest import checked_html, confirm_action
+from tests.release.docs.conftest import project  # noqa: F401 - It forgets the job types of a test.
 from tests.support import factories as f
-from tests.system.docs.conftest import project  # noqa: F401 - It forgets the job types of a test.
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("project")]
 

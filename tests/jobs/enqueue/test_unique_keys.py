@@ -8,7 +8,7 @@ import backwave_django as backwave
 from backwave_django.models import Job
 from backwave_django.testing import Harness
 
-pytestmark = [pytest.mark.django_db, pytest.mark.database(each=True)]
+pytestmark = pytest.mark.django_db
 
 BLOCKING = ["allow_after_failure", "allow", "reject", "reject_after_failure", "replace"]
 

@@ -11,8 +11,6 @@ from backwave_django.models import Job, Notice, OperatorAction, Schedule, Workfl
 from backwave_django.store import default_store
 from tests.jobs.owners.conftest import state_of
 
-pytestmark = pytest.mark.database(each=True)
-
 
 def close(owner="acme"):
     return operations.close_owner(owner, actor="ada")

@@ -15,7 +15,6 @@ from tests.jobs.owners.conftest import state_of
 from tests.mail.conftest import send_through_jobs
 from tests.support.tables import find_columns_with, temporary_schema_change
 
-pytestmark = pytest.mark.database(each=True)
 MARKER = "zq7marker"
 logger = logging.getLogger("shop")
 

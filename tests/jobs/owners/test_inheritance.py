@@ -207,7 +207,7 @@ def test_row_has_one_name_however_it_is_spelt(note, owner):
     assert backwave.find_jobs(owner=owner) == [handle]
 
 
-@isolate_apps("tests.system.shop")
+@isolate_apps("tests.release.shop")
 def test_closing_the_row_of_a_child_model_stops_the_work_of_its_parent_row(harness, note):
     class Customer(models.Model):  # noqa: DJ008
         class Meta:
@@ -228,7 +228,7 @@ def test_closing_the_row_of_a_child_model_stops_the_work_of_its_parent_row(harne
     assert state_of(handle) == ["cancelled"]
 
 
-@isolate_apps("tests.system.shop")
+@isolate_apps("tests.release.shop")
 def test_row_with_a_composite_key_is_refused():
     class Seat(models.Model):  # noqa: DJ008
         pk = models.CompositePrimaryKey("row", "number")
@@ -310,7 +310,6 @@ def declare_keyed(ran, policy):
     return keyed
 
 
-@pytest.mark.database(each=True)
 @pytest.mark.parametrize("policy", [p for p in POLICIES if "wait" not in p.values()], ids=str)
 @pytest.mark.parametrize("other", ["globex", NOBODY])
 def test_key_of_another_owner_is_refused(harness, ran, policy, other):
@@ -321,7 +320,6 @@ def test_key_of_another_owner_is_refused(harness, ran, policy, other):
     assert list(Job.objects.values_list("id", "state")) == [(first.id, "scheduled")]
 
 
-@pytest.mark.database(each=True)
 @pytest.mark.parametrize("policy", POLICIES, ids=str)
 @pytest.mark.parametrize("marks", [(False, True), (True, False)])
 def test_marked_work_survives_its_merger_with_a_duplicate(harness, ran, policy, marks):
@@ -346,7 +344,6 @@ def test_second_owner_cannot_repeat_the_work_of_a_key_on_commit(harness, ran, po
     assert ran == ["keyed"]
 
 
-@pytest.mark.database(each=True)
 @pytest.mark.parametrize("method", ["enqueue", "on_commit"])
 def test_line_may_have_several_owners(harness, note, ran, method):
     for owner, delay in (("acme", 60), ("globex", 0), ("initech", 0)):
@@ -357,7 +354,6 @@ def test_line_may_have_several_owners(harness, note, ran, method):
     assert ran == ["acme", "initech"]
 
 
-@pytest.mark.database(each=True)
 @pytest.mark.parametrize("length", [5, 203, 215, 222, 240])
 def test_search_by_key_finds_a_job_under_its_fallback_key(harness, note, length):
     key = "k" * length

@@ -76,7 +76,6 @@ def test_schedule_takes_the_mark_of_a_block_but_not_of_a_running_job(harness, no
     assert ran == ["invoice"]
 
 
-@pytest.mark.database(each=True)
 @pytest.mark.parametrize("stored", [None, NOBODY, "team"])
 def test_inherited_owner_does_not_take_a_schedule_over(note, stored):
     save("report", note, owner=stored)

@@ -72,7 +72,7 @@ def test_commands_filter_by_owner_and_explain_a_closed_one(handle):
     assert list(Job.objects.filter(state="cancelled").values_list("id", flat=True)) == [handle.id]
 
 
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 def test_admin_shows_the_owner_as_text_and_filters_by_it(note, admin_client):
     other = note.enqueue()
     handle = note.options(owner="<b>&co").enqueue()

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from backwave_django.core.errors import UndecodablePayload
 from backwave_django.jobs.payload.codec import decode
 
-pytestmark = pytest.mark.cost("slow")
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,7 @@ from backwave_django.models import Dependency, Job
 from backwave_django.monitor.redaction import MAX_CHARS, render_masked_values
 from tests.support.jobs.workflow_jobs import work
 
-pytestmark = pytest.mark.cost("slow")
+pytestmark = pytest.mark.slow
 
 MEGABYTE = 2**20
 #: Written out, these values would need gigabytes or years. The system ends a process that tries.
@@ -45,7 +45,6 @@ print(tracemalloc.get_traced_memory()[1])
 
 
 @pytest.mark.platform("linux")
-@pytest.mark.about_memory
 def test_too_large_a_value_is_refused_under_a_limit_on_memory_and_time():
     done = subprocess.run(
         [sys.executable, "-c", CAPPED], capture_output=True, text=True, check=False
@@ -54,7 +53,7 @@ def test_too_large_a_value_is_refused_under_a_limit_on_memory_and_time():
     assert int(done.stdout) < 5 * MEGABYTE
 
 
-@pytest.mark.cost("long")
+@pytest.mark.long
 def test_the_page_of_a_deep_payload_writes_only_what_it_shows():
     value = [0] * 200_000
     for _ in range(195):

@@ -10,7 +10,7 @@ from backwave_django.admin.argument_fields import build_argument_fields
 from backwave_django.core.errors import InvalidDeclaration
 from backwave_django.testing import Harness
 
-pytestmark = pytest.mark.cost("slow")
+pytestmark = pytest.mark.slow
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -6,8 +6,6 @@ import backwave_django as backwave
 from backwave_django import progress_of
 from backwave_django.testing import Harness
 
-pytestmark = pytest.mark.database(each=True)
-
 DECLINED = "The bank has declined the payment."
 
 

@@ -192,7 +192,7 @@ def test_a_task_is_still_the_function_that_it_was():
     )
 
 
-@pytest.mark.cost("slow")  # which has the newest Django
+@pytest.mark.slow  # which has the newest Django
 @pytest.mark.skipif("not hasattr(declared.add, '_reconstruct')", reason="tasks pickle from 6.1 on")
 def test_a_task_and_its_result_can_be_pickled(db):
     result = declared.add.enqueue(1)

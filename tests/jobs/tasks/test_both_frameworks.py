@@ -5,7 +5,7 @@ import pytest
 from django.tasks import signals as built_in_signals
 from django_tasks import exceptions, signals
 
-pytestmark = pytest.mark.cost("slow")
+pytestmark = pytest.mark.slow
 
 SIGNALS = ("task_enqueued", "task_started", "task_finished")
 

@@ -23,7 +23,7 @@ ONCE = backwave.Retry(max_attempts=1)
 IMMEDIATE = import_module(Task.__module__.replace(".base", ".backends.immediate")).ImmediateBackend
 
 pytestmark = [
-    pytest.mark.cost("slow"),
+    pytest.mark.slow,
     pytest.mark.filterwarnings("ignore::hypothesis.errors.HypothesisWarning"),
 ]
 

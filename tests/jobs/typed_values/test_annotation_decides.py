@@ -118,7 +118,7 @@ def test_command_refuses(deploy, annotation, text, problem):
     assert problem in str(raised.value)
 
 
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 def test_forms_give_the_same_values(deploy, admin_client):
     annotations, texts, values = zip(*CONVERTED, strict=True)
     deploy(TYPES, JOB % ("", f"tuple[{', '.join(annotations)}]"))
@@ -173,7 +173,7 @@ def test_task_of_django_gets_the_json():
     assert "soon" in Job.objects.get().payload
 
 
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("annotation", "text", "expected"), [("Sku", "A-1", "'A-1'"), ("Day", "", "None")]
 )
@@ -183,7 +183,7 @@ def test_alias_gets_the_field_of_its_type(deploy, admin_client, annotation, text
     assert read_argument(Job) == expected
 
 
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("annotation", "text", "expected"),
     [
@@ -205,7 +205,7 @@ def test_secret_of_any_type_is_hidden(
     assert read_argument(Job) == expected
 
 
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 def test_datetime_of_a_schedule_is_in_its_zone(deploy, admin_client):
     deploy(TYPES, JOB % ("", "datetime"))
     values = fill_schedule('"2027-03-01 09:00"') | {"timezone": "America/New_York"}
@@ -221,7 +221,7 @@ def find_user(value):
 """
 
 
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "option",
     [

@@ -134,7 +134,7 @@ CONTAINERS = [
 WIDER = ["%s", "Optional[%s]", "Union[bool, %s, bytes]", "Annotated[%s, AfterValidator(str)]"]
 
 
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 @settings(max_examples=60 * SCALE, deadline=None, suppress_health_check=list(HealthCheck))
 @given(st.data())
 def test_generated_change_gives_an_equal_value_or_a_refusal(deploy, data):
@@ -307,7 +307,7 @@ CONVERSIONS = [
 ]
 
 
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 @settings(max_examples=60 * SCALE, deadline=None, suppress_health_check=list(HealthCheck))
 @given(st.data())
 def test_generated_value_of_another_type_becomes_what_pydantic_makes_of_it(deploy, data):

@@ -145,7 +145,7 @@ def count_calls(job_type, value):
     return sum(entry.callcount for entry in profile.getstats())
 
 
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["model", "struct", "dataclass"])
 @settings(max_examples=30 * SCALE, deadline=None, suppress_health_check=list(HealthCheck))
 @given(st.data())

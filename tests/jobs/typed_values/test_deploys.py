@@ -30,7 +30,7 @@ HEADS = {
 @pytest.fixture(
     params=[
         "model",
-        *(pytest.param(kind, marks=pytest.mark.cost("long")) for kind in ("dataclass", "struct")),
+        *(pytest.param(kind, marks=pytest.mark.long) for kind in ("dataclass", "struct")),
     ]
 )
 def head(request):

@@ -118,7 +118,7 @@ def test_secret_argument_is_encrypted_and_masked_in_its_error(settings):
     assert history.attempts[0].failure.message == "True ********"
 
 
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 def test_pages_and_searches_show_fields_but_no_secrets(admin_client, caplog):
     @backwave.job("tests.typed.shown")
     def shown(options: Options, ctx=backwave.context()):
@@ -154,7 +154,7 @@ def test_command_converts_json(harness):
         call_command("backwave_enqueue", sync.wire_name, "--args", json.dumps([{"dya": 1}]))
 
 
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 def test_run_form_converts_json(admin_client, harness):
     url = reverse("admin:backwave_jobtype_run", args=[sync.wire_name])
     refused = confirm_action(admin_client, url, **{"argument-options": '{"login": {}}'})
@@ -164,7 +164,7 @@ def test_run_form_converts_json(admin_client, harness):
     harness.assert_enqueued(sync, OPTIONS, Mode.SLOW)
 
 
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 def test_run_form_gives_a_celery_task_the_value_of_an_enum(rf):
     from celery import Celery  # noqa: PLC0415 - in the dev extra
 

@@ -50,7 +50,7 @@ def test_command_passes_choices_and_typed_dicts_unchanged(annotation, value, har
     harness.assert_enqueued(take, value)
 
 
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 def test_run_form_takes_the_json_of_a_choice(admin_client, harness):
     @backwave.job("tests.typed.pack", schedulable=True)
     def pack(size: Size): ...
@@ -60,7 +60,7 @@ def test_run_form_takes_the_json_of_a_choice(admin_client, harness):
     harness.assert_enqueued(pack, "s")
 
 
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 @pytest.mark.parametrize("arguments", [{"options": {"count": 2}}, [{"count": 2}]])
 def test_edited_schedule_keeps_its_dict(arguments, admin_client, harness):
     @backwave.job("tests.typed.rebuild", schedulable=True)
@@ -109,7 +109,7 @@ def test_earlier_jobs_do_not_change_the_value(report):
         enqueue_json(report, given={"mode": "fsat"})
 
 
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 def test_only_the_edited_argument_of_a_schedule_is_converted(admin_client):
     @backwave.job("tests.typed.nightly", schedulable=True)
     def nightly(old: Options, pair, blob: bytes, new: Options): ...

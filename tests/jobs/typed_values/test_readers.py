@@ -171,11 +171,9 @@ SLOW_READERS = [manifest, manifest_without_classes, search, admin_and_downloads]
 
 def iter_cases():
     for name, kind in KINDS.items():
-        tier = (
-            pytest.mark.cost("slow") if name in {"enum", "in a field"} else pytest.mark.cost("long")
-        )
+        cost = pytest.mark.slow if name in {"enum", "in a field"} else pytest.mark.long
         for reader in QUICK_READERS + SLOW_READERS:
-            marks = [tier] if reader in SLOW_READERS else []
+            marks = [cost] if reader in SLOW_READERS else []
             yield pytest.param(reader, kind, id=f"{reader.__name__}-{name}", marks=marks)
 
 
@@ -222,7 +220,7 @@ def test_upcast_tells_classes_with_equal_fields_apart(deploy, change, expected):
     assert repr(module.book.decode(payload, 1).kwargs["events"]) == expected
 
 
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 @pytest.mark.usefixtures("harness")
 @pytest.mark.parametrize(("name", "secret"), [("_phrase", ["client"]), ("_token", [])])
 def test_private_attribute_is_masked(deploy, admin_client, caplog, name, secret):

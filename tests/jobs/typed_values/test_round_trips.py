@@ -155,7 +155,7 @@ def classes(draw, depth):
     return cls, values.map(lambda arguments: actual(**arguments))
 
 
-@pytest.mark.cost("long")
+@pytest.mark.long
 @settings(max_examples=100 * SCALE, deadline=None, suppress_health_check=list(HealthCheck))
 @given(classes(depth=2).flatmap(lambda drawn: drawn[1]))
 def test_instances_of_generated_classes_come_back_the_same(value):
@@ -301,7 +301,7 @@ def test_value_that_would_change_is_refused_with_its_path(value, message):
         echo.enqueue(value)
 
 
-@pytest.mark.cost("long")
+@pytest.mark.long
 def test_huge_value_is_refused_without_reading_all_of_it():
     with pytest.raises(backwave.PayloadTooLarge):
         echo.enqueue([[[Box(1)] * 10_000] * 10_000] * 10_000)

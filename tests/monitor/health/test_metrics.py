@@ -291,7 +291,7 @@ def test_job_that_is_still_parked_after_a_resume_wants_a_worker(clock, monkeypat
     assert (sample("backwave_slots_wanted", group="default"), health()) == (1, (503, "unserved\n"))
 
 
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 @pytest.mark.django_db(transaction=True)
 def test_latency_of_an_interrupted_job_begins_at_the_interruption(clock):
     starts, hour_ago = [], clock - timedelta(hours=1)

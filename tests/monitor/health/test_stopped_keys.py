@@ -11,7 +11,7 @@ from backwave_django.models.queue import Bucket, Hold
 from backwave_django.monitor.stats.counts import COUNT_LIMIT
 from tests.support import factories as f
 
-pytestmark = [pytest.mark.django_db, pytest.mark.database(each=True)]
+pytestmark = pytest.mark.django_db
 
 
 def add_jobs(keys, *, minutes):
@@ -27,7 +27,7 @@ def add_jobs(keys, *, minutes):
         pytest.param([f"off:{n}" for n in range(200)], 50, id="many-keys"),
         pytest.param([f"held:{n}" for n in range(200)], 50, id="many-holds"),
         pytest.param(
-            ["off:1"] * (COUNT_LIMIT + 2), 1, id="many-recent-jobs", marks=pytest.mark.cost("long")
+            ["off:1"] * (COUNT_LIMIT + 2), 1, id="many-recent-jobs", marks=pytest.mark.long
         ),
     ],
 )
@@ -50,9 +50,7 @@ def test_stopped_jobs_neither_cause_nor_hide_a_backlog(settings, rf, keys, minut
     [
         pytest.param([f"busy:{n}" for n in range(200)], id="200-keys"),
         pytest.param([f"busy:{n}" for n in range(501)], id="501-keys"),
-        pytest.param(
-            ["busy:0", *["busy:1"] * COUNT_LIMIT], id="many-jobs", marks=pytest.mark.cost("long")
-        ),
+        pytest.param(["busy:0", *["busy:1"] * COUNT_LIMIT], id="many-jobs", marks=pytest.mark.long),
     ],
 )
 def test_busy_keys_neither_cause_nor_hide_a_backlog(settings, rf, keys):

@@ -11,7 +11,7 @@ from backwave_django.models import Job
 from backwave_django.testing import Harness
 from tests.support.factories import DependencyFactory, JobFactory, LeaseFactory
 
-pytestmark = [pytest.mark.django_db, pytest.mark.database(each=True)]
+pytestmark = pytest.mark.django_db
 
 
 @pytest.fixture

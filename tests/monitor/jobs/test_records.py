@@ -10,7 +10,7 @@ from backwave_django.models import Job, Lease
 from backwave_django.testing import Harness
 from tests.support.factories import T0, LeaseFactory
 
-pytestmark = [pytest.mark.django_db, pytest.mark.database(each=True)]
+pytestmark = pytest.mark.django_db
 
 
 def test_resumed_job_has_its_earlier_progress(admin_client):

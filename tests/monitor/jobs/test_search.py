@@ -14,7 +14,7 @@ from backwave_django.models import Job
 from backwave_django.monitor.jobs.search import SearchFilter
 from tests.support.factories import JobFactory
 
-pytestmark = [pytest.mark.cost("slow"), pytest.mark.django_db]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
 
 @dataclass

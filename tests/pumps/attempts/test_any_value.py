@@ -40,7 +40,7 @@ from tests.support.pumps.running import RunningNode
 from tests.support.scale import IS_SCALED, SCALE
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.cost("slow")
+pytestmark = pytest.mark.slow
 
 SEARCH = settings(
     max_examples=8 * SCALE,
@@ -120,7 +120,7 @@ def test_whatever_value_stands_anywhere_all_other_jobs_run(admin_client: Any) ->
     holds()
 
 
-@pytest.mark.cost("long")
+@pytest.mark.long
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize("place", sorted(FUZZ_TARGETS))
 def test_no_value_halts_a_real_pump(place: str, caplog: Any, monkeypatch: Any) -> None:

@@ -26,7 +26,7 @@ from tests.support.store.poolers import pooler, start_pooler  # noqa: F401 - fix
 from tests.support.timeouts import has_timed_out
 from tests.support.waiting import PATIENCE_SECONDS, until
 
-pytestmark = [pytest.mark.cost("slow"), pytest.mark.django_db(transaction=True)]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 on_servers = pytest.mark.database("postgresql", "mysql")
 
 TOKENS = backwave.Limit("tokens:*", rate="24/day", by="customer", strict=False)
@@ -115,7 +115,7 @@ def on_writer_connection(act):
         connection_created.disconnect(receive)
 
 
-@pytest.mark.database("postgresql", "mysql", each=True)
+@pytest.mark.database("postgresql", "mysql")
 @pytest.mark.parametrize("options", [{}, {"is_async": True}, {"atomic": True}], ids=str)
 def test_waiting_calls_share_a_commit_and_only_the_invalid_one_fails(options, patient_callers):
     callers = Callers(**options)
@@ -131,7 +131,6 @@ def test_waiting_calls_share_a_commit_and_only_the_invalid_one_fails(options, pa
     assert writes.call_count <= 6
 
 
-@pytest.mark.cost(sensitive=True)
 @on_servers
 def test_calls_share_a_commit_if_connecting_takes_a_second():
     callers = Callers()
@@ -203,7 +202,7 @@ def test_calls_with_pauses_share_a_connection():
     assert len(opened) == 1
 
 
-@pytest.mark.database("postgresql", "mysql", each=True)
+@pytest.mark.database("postgresql", "mysql")
 @pytest.mark.parametrize("atomic", [False, True])
 def test_writer_quietly_replaces_a_session_that_the_server_has_closed(atomic, caplog):
     sessions = []
@@ -219,7 +218,7 @@ def test_writer_quietly_replaces_a_session_that_the_server_has_closed(atomic, ca
     assert "could not commit" not in caplog.text
 
 
-@pytest.mark.cost("long")
+@pytest.mark.long
 @pytest.mark.database("postgresql")
 def test_idle_writer_gives_its_session_back_to_a_pooler(start_pooler, monkeypatch):  # noqa: F811 - a fixture
     # The pump has one session, and the writer takes the other.
@@ -297,7 +296,7 @@ def test_atomic_jobs_behind_a_pooler_add_no_warning(pooler, monkeypatch, caplog)
     assert caplog.text.count("a pooler that may share sessions") == 1
 
 
-@pytest.mark.cost("long")
+@pytest.mark.long
 @pytest.mark.database("postgresql")
 def test_jobs_that_fill_a_session_pool_can_spend(start_pooler, monkeypatch, caplog):  # noqa: F811 - a fixture
     address = {"HOST": "127.0.0.1", "PORT": start_pooler(mode="session").port}

@@ -62,7 +62,7 @@ print("done")
 """
 
 
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "use",
     [

@@ -23,7 +23,7 @@ from tests.support.pumps.shared_state import BEGUN, GO, SEEN
 from tests.support.timeouts import has_timed_out
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.cost("slow")
+pytestmark = pytest.mark.slow
 
 LIMIT = timedelta(seconds=0.3)
 ONCE = backwave.Retry(max_attempts=1)
@@ -240,7 +240,7 @@ def test_result_of_a_job_that_continues_is_discarded():
     assert (SEEN, handle.refresh().cause, handle.output) == (["caught"], "timed_out", None)
 
 
-@pytest.mark.cost("long")
+@pytest.mark.long
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.usefixtures("_timeout_once_begun")
 def test_slot_of_a_job_function_that_cannot_be_interrupted_is_replaced(caplog):

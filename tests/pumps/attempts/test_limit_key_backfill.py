@@ -14,10 +14,10 @@ from backwave_django.core.groups import PumpStopConditions
 from backwave_django.models import Job, Lease, Outcome, Pump
 from backwave_django.store import default_store
 from backwave_django.testing import Harness
+from tests.conformance.subjects import locked_row
 from tests.support.builders import ACTOR, DAY, pump_info
 from tests.support.pumps.running import RunningNode
 from tests.support.waiting import PATIENCE_SECONDS, until
-from tests.system.conformance.subjects import locked_row
 
 VENDOR = backwave.Limit("refiled", 1)
 HOURLY = backwave.Limit("refiled", rate="1/hour", strict=False)

@@ -151,7 +151,6 @@ def test_job_whose_session_is_always_cut_backs_off_is_reported_and_ends():
     assert "failing" in alert_codes()
 
 
-@pytest.mark.database(each=True)
 def test_atomic_job_that_deletes_its_lease_ends():
     handle = execute.enqueue("DELETE FROM backwave_lease")
     with RunningNode(POOL_SIZE=1):
@@ -160,7 +159,6 @@ def test_atomic_job_that_deletes_its_lease_ends():
     assert "lease was deleted" in last_message(handle)
 
 
-@pytest.mark.database(each=True)
 def test_job_whose_lease_is_always_deleted_ends():
     handle = delete_lease.enqueue()
     Job.objects.update(interrupted=8, blamed=8)
@@ -244,7 +242,7 @@ def test_job_with_a_checkpoint_of_newer_code_is_quarantined_after_a_rollback():
 
 @pytest.mark.database("sqlite")
 @pytest.mark.parametrize(
-    ("count", "seconds"), [(5, 0.1), pytest.param(20, 1.5, marks=pytest.mark.cost("long"))]
+    ("count", "seconds"), [(5, 0.1), pytest.param(20, 1.5, marks=pytest.mark.long)]
 )
 @pytest.mark.parametrize("mode", ["IMMEDIATE", "DEFERRED"])
 def test_atomic_jobs_wait_for_each_other_on_sqlite(count, seconds, mode, monkeypatch):
@@ -256,7 +254,7 @@ def test_atomic_jobs_wait_for_each_other_on_sqlite(count, seconds, mode, monkeyp
     assert [kinds(handle) for handle in handles] == [["succeeded"]] * count
 
 
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 def test_async_job_behind_a_blocked_loop_uses_no_attempt():
     block_loop.options(priority=1).enqueue()
     handle = behind.enqueue()
@@ -267,7 +265,6 @@ def test_async_job_behind_a_blocked_loop_uses_no_attempt():
     assert (kinds(handle)[0], handle.state, SEEN) == ("released", "succeeded", ["behind"])
 
 
-@pytest.mark.database(each=True)
 @pytest.mark.parametrize("job", [delete_lease, execute], ids=["by the sweep", "by its pump"])
 def test_job_gets_ten_interruptions_of_its_own_after_an_outage(job):
     handle = job.enqueue(*["DELETE FROM backwave_lease"] if job is execute else [])

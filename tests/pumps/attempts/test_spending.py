@@ -119,8 +119,7 @@ def test_async_job_must_await_its_spending(harness):
     assert debt() == 7
 
 
-@pytest.mark.cost("slow")
-@pytest.mark.database(each=True)
+@pytest.mark.slow
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize(
     "atomic", [False, pytest.param(True, marks=pytest.mark.database("postgresql", "mysql"))]

@@ -79,7 +79,6 @@ def error_of(handle):
     return handle.wait(1).history().attempts[0].failure.message
 
 
-@pytest.mark.database(each=True)
 @pytest.mark.parametrize("kind", ["plain", "async", "atomic"])
 def test_calls_and_the_starts_of_other_jobs_share_a_strict_rate(harness, kind):
     calls = []
@@ -223,7 +222,6 @@ def test_direct_call_waits_only_inside_a_job(harness):
     assert (harness.now - began_at).seconds == 1
 
 
-@pytest.mark.database(each=True)
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize("limit", [CARRIER, TOKENS], ids=["strict", "average"])
 def test_statements_and_commits_of_a_throttle_that_need_not_wait(limit):
@@ -249,8 +247,7 @@ def test_statements_and_commits_of_a_throttle_that_need_not_wait(limit):
             assert [each.args[0] for each in others.mock_calls] == [executor.begin, "COMMIT"]
 
 
-@pytest.mark.cost("slow")
-@pytest.mark.database(each=True)
+@pytest.mark.slow
 @pytest.mark.django_db(transaction=True)
 class TestInARealPump:
     @pytest.mark.parametrize("kind", ["plain", "threads", "async", "atomic"])
@@ -376,7 +373,6 @@ def test_slow_answers_about_tokens_do_not_bunch_the_calls_of_a_strict_rate(harne
     assert (len(times), most_within(times, 1)) == (10, 5)
 
 
-@pytest.mark.database(each=True)
 @pytest.mark.parametrize(("limit", "amount"), [(CARRIER, None), (TOKENS, 10)])
 def test_throttle_waits_out_a_hold_of_its_key(harness, limit, amount):
     times = []

@@ -19,7 +19,7 @@ from tests.support.pumps.running import RunningNode
 from tests.support.pumps.shared_state import BEGUN, GO, SEEN
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.cost("slow"), pytest.mark.django_db(transaction=True)]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 DRAIN = PumpStopConditions(when_idle=True)
 AT_ONCE = backwave.Retry(max_attempts=3, initial=timedelta(0), maximum=timedelta(0), jitter=0)

@@ -7,7 +7,7 @@ from tests.support.pumps.running import RunningNode
 from tests.support.waiting import until
 
 
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 @pytest.mark.platform("posix")
 def test_pump_that_restarts_after_a_halt_starts_its_process(
     transactional_db, child_environ, monkeypatch

@@ -34,7 +34,7 @@ from backwave_django.testing.clock import VirtualClock
 from tests.support.builders import PUMP, T0, new_job, pump_info, uid
 from tests.support.memory_store import MemoryStore
 
-pytestmark = pytest.mark.cost("slow")
+pytestmark = pytest.mark.slow
 
 MILLISECOND = timedelta(milliseconds=1)
 ENDS = T0 + 600 * MILLISECOND
@@ -149,7 +149,7 @@ rates = st.none() | st.sampled_from(("50/second", "400/second")).map(Rate.parse)
 caps = st.builds(LimitSpec, numbers, rates)
 
 
-@pytest.mark.cost("long")
+@pytest.mark.long
 @settings(max_examples=25, deadline=None, suppress_health_check=list(HealthCheck))
 @given(
     limits=st.dictionaries(st.sampled_from(("queue:default", "key:*", "key:1")), caps),

@@ -8,9 +8,9 @@ from django.utils import timezone
 
 import backwave_django as backwave
 from backwave_django.models import Job, Lease, Limit, Pump
+from tests.conformance.subjects import locked_row
 from tests.support.pumps.running import RunningNode
 from tests.support.waiting import PATIENCE_SECONDS, until
-from tests.system.conformance.subjects import locked_row
 
 MAY_END = threading.Event()
 CHARGES = []

@@ -9,7 +9,7 @@ from importlib import import_module
 import pytest
 
 pytestmark = pytest.mark.platform("linux")
-SLOW = pytest.mark.cost("slow")
+SLOW = pytest.mark.slow
 REPORT = """
 import json
 from backwave_django.pumps.own_process import fork_safety

@@ -77,7 +77,6 @@ def test_a_new_database_user_halts_no_pump_and_costs_no_attempt(
     assert (running.code, Pump.objects.count(), len(SEEN)) == (0, 1, len(expected))
 
 
-@pytest.mark.cost(sensitive=True)
 def test_a_privilege_that_stays_missing_halts_the_pump(users, caplog):
     with RunningNode(HEARTBEAT_INTERVAL=0.1, LEASE_DURATION=1):
         until(Pump.objects.exists)

@@ -18,11 +18,11 @@ from backwave_django.models import Job, Lease
 from backwave_django.pumps.own_process.client import OwnProcessRunner
 from backwave_django.pumps.pump.workers import Worker
 from backwave_django.switch_interval import short_switch_interval
+from tests.release.processes.app import jobs as field_jobs
 from tests.support.pumps.running import RunningNode
 from tests.support.scale import SCALE
 from tests.support.variants import long_except
 from tests.support.waiting import until
-from tests.system.processes.app import jobs as field_jobs
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
@@ -106,7 +106,7 @@ def traced(injector):
 
 @pytest.fixture
 def processes(child_environ, monkeypatch):
-    environ = child_environ | {"DJANGO_SETTINGS_MODULE": "tests.system.processes.app.settings"}
+    environ = child_environ | {"DJANGO_SETTINGS_MODULE": "tests.release.processes.app.settings"}
     for name in ("DATABASE_URL", "DJANGO_SETTINGS_MODULE", "SHOP_VAR_DIR"):
         monkeypatch.setenv(name, environ[name])
     shared = OwnProcessRunner(started_by_runpumps=False)
@@ -156,7 +156,7 @@ def _switch_interval_restored(monkeypatch):
 @pytest.mark.filterwarnings(
     "ignore::ResourceWarning", "ignore::pytest.PytestUnraisableExceptionWarning"
 )
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", long_except(KINDS, "failing", "pump"))
 def test_attempt_ends_or_pump_halts_whichever_call_fails(kind, processes, caplog):
     tracer = Injector(kind)

@@ -19,7 +19,7 @@ from tests.support.pumps.shared_state import SEEN as RAN
 from tests.support.timeouts import has_timed_out
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.database(each=True), pytest.mark.django_db(transaction=True)]
+pytestmark = pytest.mark.django_db(transaction=True)
 
 DRAIN = PumpStopConditions(when_idle=True)
 ONCE = backwave.Retry(max_attempts=1)
@@ -201,7 +201,7 @@ def test_a_job_without_a_timeout_has_that_of_the_settings():
     assert "0.2" in (outcome.message or "")
 
 
-@pytest.mark.cost("long")
+@pytest.mark.long
 def test_a_time_out_is_final_and_its_slot_is_usable_again():
     handles = [hang.enqueue() for _ in range(4)]
     with RunningNode(POOL_SIZE=4):

@@ -18,7 +18,7 @@ from tests.support.builders import ACTOR
 from tests.support.pumps.running import RunningNode
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.cost("slow"), pytest.mark.django_db(transaction=True)]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 SECOND = timedelta(seconds=1)
 NOMINAL: list[datetime | None] = []
@@ -115,7 +115,7 @@ def test_a_row_that_names_other_code_never_runs_it() -> None:
 
 
 @pytest.mark.parametrize("how", ["save", "update", "sql"])
-@pytest.mark.cost("long")
+@pytest.mark.long
 def test_an_edit_is_picked_up_however_it_is_made(how: str) -> None:
     backwave.add_schedule("often", every=timedelta(hours=1), job=tick)
     with RunningNode():

@@ -18,7 +18,7 @@ except TypeError as error:
 """
 
 
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 def test_failure_is_the_same_under_a_symlink(tmp_path):
     (tmp_path / "current").symlink_to(ROOT)
     direct, linked = (

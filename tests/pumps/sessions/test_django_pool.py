@@ -8,7 +8,7 @@ from django.db import close_old_connections, connection, connections, transactio
 from backwave_django.pumps.sessions.threads import close_connections_on_thread_exit
 from tests.support.pumps.dirty_postgresql import job_running_sql, pid, snapshot_session
 
-pytestmark = [pytest.mark.cost("slow"), pytest.mark.database("postgresql")]
+pytestmark = [pytest.mark.slow, pytest.mark.database("postgresql")]
 
 leave_state = job_running_sql("SET search_path = 'tenant'; SELECT pg_advisory_lock(4712)")
 

@@ -11,7 +11,7 @@ from tests.support.pumps.shared_state import BEGUN
 from tests.support.waiting import until
 
 pytestmark = [
-    pytest.mark.cost("slow"),
+    pytest.mark.slow,
     pytest.mark.database("sqlite"),
     pytest.mark.django_db(transaction=True),
 ]
@@ -34,7 +34,6 @@ def locks(*, is_late) -> None:
 
 @pytest.mark.usefixtures("_timeout_once_begun")
 @pytest.mark.parametrize("is_late", [False, True])
-@pytest.mark.cost(sensitive=True)
 def test_timeout_interrupts_a_query_that_holds_the_write_lock(is_late):
     handle, after = locks.enqueue(is_late=is_late), note.enqueue(1)
     with RunningNode(POOL_SIZE=1, LEASE_DURATION=3, HEARTBEAT_INTERVAL=0.2):

@@ -58,7 +58,7 @@ def test_job_that_reconnects_to_another_server_leaves_nothing_of_the_old_one(slo
     assert slot.output(read_mode) == "STRICT_ALL_TABLES"
 
 
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 def test_refused_cancellation_is_tried_again_and_logged_once(transactional_db, on_connect, caplog):
     refusals, has_ended = [], threading.Event()
 

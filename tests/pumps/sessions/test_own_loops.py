@@ -59,7 +59,6 @@ def abandon_call(*, rolls_back):
     has_loop_ended.set()
 
 
-@pytest.mark.database(each=True)
 @pytest.mark.parametrize("atomic", [False, True])
 @pytest.mark.parametrize("rolls_back", [False, True])
 @pytest.mark.parametrize("then", ["query", "atomic", "on_commit", "old cursor", "return"])
@@ -134,7 +133,7 @@ def leave_hanging_call(has_begun, gate):
 
 @pytest.mark.database("postgresql", "mysql")
 @pytest.mark.parametrize("place", ["job", "failing job", "failing step"])
-@pytest.mark.cost("slow", sensitive=True)
+@pytest.mark.slow
 def test_transaction_is_ended_when_a_call_hangs_after_its_loop(place):
     has_begun, gate = threading.Event(), threading.Event()
     once = backwave.Retry(max_attempts=1)
@@ -167,7 +166,6 @@ def test_transaction_is_ended_when_a_call_hangs_after_its_loop(place):
 
 
 @pytest.mark.database("postgresql", "mysql")
-@pytest.mark.cost(sensitive=True)
 def test_atomic_job_whose_call_ends_after_the_timeout_does_not_succeed():
     def job():
         gate, ctx = threading.Event(), backwave.current()
@@ -255,7 +253,6 @@ def run_as_channels_does(function, *args):
     asyncio.run(sync_to_async(call)())
 
 
-@pytest.mark.database(each=True)
 @pytest.mark.parametrize("atomic", [False, True])
 def test_close_old_connections_in_a_call_leaves_the_jobs_connection_open(atomic):
     def job():

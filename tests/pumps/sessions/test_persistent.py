@@ -14,12 +14,12 @@ import backwave_django as backwave
 from backwave_django.pumps.sessions import pool
 from testproject.devmysql import PrivateMySQL
 from tests.pumps.sessions.conftest import client_id, setting
+from tests.release.processes.faults.pausing import sleep_for
 from tests.support.pumps import dirty_mysql
 from tests.support.pumps.dirty_postgresql import job_running_sql
 from tests.support.pumps.running import RunningNode
-from tests.system.processes.faults.pausing import sleep_for
 
-pytestmark = [pytest.mark.cost("slow"), pytest.mark.database("postgresql", "mysql", each=True)]
+pytestmark = [pytest.mark.slow, pytest.mark.database("postgresql", "mysql")]
 on_mysql = pytest.mark.database("mysql")
 on_postgresql = pytest.mark.database("postgresql")
 

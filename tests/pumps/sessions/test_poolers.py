@@ -16,6 +16,7 @@ from backwave_django.store.backends.postgresql.endpoints import verified_session
 from backwave_django.store.sql.faults import is_transient
 from testproject.devpgbouncer import POOL_SIZE
 from tests.pumps.sessions.conftest import client_id, output_of, run_in_all_slots, setting
+from tests.release.processes.faults.pausing import sleep_for
 from tests.support.pumps.dirty_postgresql import (
     KEPT_WITHOUT_RESET,
     STATE_LEAKS,
@@ -24,9 +25,8 @@ from tests.support.pumps.dirty_postgresql import (
 )
 from tests.support.pumps.running import RunningNode
 from tests.support.waiting import until
-from tests.system.processes.faults.pausing import sleep_for
 
-pytestmark = [pytest.mark.cost("slow"), pytest.mark.database("postgresql")]
+pytestmark = [pytest.mark.slow, pytest.mark.database("postgresql")]
 in_both_modes = pytest.mark.parametrize("mode", ["fresh", "persistent"])
 persistent = pytest.mark.parametrize("mode", ["persistent"])
 

@@ -52,7 +52,7 @@ def describe(policy):
     return [name for name, is_set in flags.items() if is_set]
 
 
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 @pytest.mark.database("postgresql")
 @pytest.mark.parametrize("server", COLUMNS[0])
 @pytest.mark.django_db

@@ -12,7 +12,7 @@ from backwave_django.pumps.sessions import churn, poolers
 from tests.pumps.sessions.conftest import client_id
 from tests.support.pumps.running import RunningNode
 
-pytestmark = [pytest.mark.cost("slow"), pytest.mark.django_db(transaction=True)]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 
 WARNING = "each attempt opens a new connection"
 SLOTS = 2

@@ -13,7 +13,7 @@ from backwave_django.pumps.sessions import pool
 from tests.pumps.sessions.conftest import setting
 from tests.support.pumps.dirty_postgresql import job_running_sql, pid
 
-pytestmark = [pytest.mark.cost("slow"), pytest.mark.database("postgresql")]
+pytestmark = [pytest.mark.slow, pytest.mark.database("postgresql")]
 
 
 @pytest.fixture

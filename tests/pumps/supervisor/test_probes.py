@@ -18,7 +18,7 @@ from tests.support.pumps.probes import answer
 from tests.support.pumps.running import RunningNode
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.cost("slow")
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.django_db(transaction=True)

@@ -9,8 +9,8 @@ from backwave_django.models import Job
 from backwave_django.store import PumpStore
 from backwave_django.store.claim.postgresql import lease_unlimited
 from backwave_django.store.report.unroutable import SkippedJobTypes
+from tests.conformance.subjects import locked_row
 from tests.support.builders import ACTOR, MINUTE, T0, claim_request, new_job, uid
-from tests.system.conformance.subjects import locked_row
 
 pytestmark = pytest.mark.database("postgresql")
 

@@ -38,7 +38,7 @@ from tests.support.builders import (
 )
 from tests.support.store import production
 
-pytestmark = [pytest.mark.cost("slow"), pytest.mark.database("postgresql")]
+pytestmark = [pytest.mark.slow, pytest.mark.database("postgresql")]
 
 MS = timedelta(milliseconds=1)
 #: Pumps wait up to this long for a complete survey, if a busy machine has made two of them slow.
@@ -282,7 +282,7 @@ def test_a_short_lived_pump_finds_a_job_without_a_lease_at_its_first_sweep(store
 
 @pytest.mark.usefixtures("snapshot")
 @pytest.mark.parametrize(
-    "seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.cost("long")) for seed in range(2, 16))]
+    "seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 16))]
 )
 def test_random_arrivals_all_start_within_their_limits(open_store, seed):
     draw, now, running = random.Random(seed), T0, []  # noqa: S311 - a test

@@ -198,7 +198,7 @@ def test_finished_pause_costs_a_claim_no_statement(store):
     assert counts[0] == counts[1]
 
 
-@pytest.mark.cost("slow", sensitive=True)
+@pytest.mark.slow
 @pytest.mark.database("postgresql")
 @pytest.mark.parametrize("kind", ["plain", "a key each"])
 def test_claim_reads_no_parked_job(store, kind):

@@ -26,7 +26,7 @@ from tests.support.builders import (
 from tests.support.store.races import in_threads, still_busy
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.cost("slow"), pytest.mark.database(each=True)]
+pytestmark = pytest.mark.slow
 
 
 CLAIMERS = 8

@@ -13,7 +13,7 @@ from tests.store.conftest import OpenStore
 from tests.support.builders import ACTOR, MINUTE, SECOND, T0, claim_request, new_job, succeeded, uid
 from tests.support.store.races import in_threads, still_busy
 
-pytestmark = pytest.mark.cost("slow")
+pytestmark = pytest.mark.slow
 
 TEN = Rate.parse("10/second")
 KINDS = ["queue", "key", "pattern"]
@@ -43,7 +43,7 @@ def assert_kept(starts: list[tuple[datetime, int]], rate: Rate) -> None:
 
 
 @pytest.mark.parametrize("kind", KINDS)
-@pytest.mark.cost("long")
+@pytest.mark.long
 def test_ten_per_second_hold_with_four_pumps_over_a_minute(
     open_store: OpenStore, kind: str
 ) -> None:

@@ -33,8 +33,6 @@ from tests.support.builders import (
 from tests.support.scale import IS_SCALED, SCALE
 from tests.support.variants import long_except
 
-pytestmark = pytest.mark.database(each=True)
-
 TINY = ClaimTuning(small_page=2, page=4, lookahead=2, keys_always_measured=1, refresh_every=DAY)
 KEYS = ("a", "b", "c:1", "c:2", "c:3", "c:4")
 TYPES = ("shop.pack", "shop.ship")
@@ -141,7 +139,7 @@ class Shop:
         return job.wire_name not in self.paused and self.stopped.isdisjoint(keys)
 
 
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 @pytest.mark.parametrize("number", long_except(range(4 * SCALE), *range(2 * SCALE)))
 def test_poll_leaves_no_job_that_could_start(open_store, seed, number):
     shop = Shop(Random((seed if IS_SCALED else 0) + number), open_store)  # noqa: S311 - no secret

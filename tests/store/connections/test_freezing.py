@@ -15,7 +15,7 @@ from tests.support.builders import HOUR, T0, claim_request, heartbeat_request, n
 from tests.support.waiting import until
 
 pytestmark = [
-    pytest.mark.cost("slow"),
+    pytest.mark.slow,
     pytest.mark.database("postgresql"),
     pytest.mark.django_db(transaction=True),
 ]
@@ -27,7 +27,7 @@ def is_locked() -> bool:
         return bool(cursor.fetchone()[0])
 
 
-@pytest.mark.cost("long")
+@pytest.mark.long
 def test_job_is_recovered_from_a_pump_that_is_frozen_in_its_heartbeat(
     open_store: OpenStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -10,7 +10,7 @@ from backwave_django import operations
 from backwave_django.mail import EmailBackend
 from backwave_django.models import FailureGroup, Job, OperatorAction
 
-pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.database(each=True)]
+pytestmark = pytest.mark.django_db(transaction=True)
 
 
 @backwave.job("manual.charge")

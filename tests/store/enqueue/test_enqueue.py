@@ -7,7 +7,7 @@ from django.test.utils import CaptureQueriesContext
 import backwave_django as backwave
 from tests.support.pumps.any_values import any_job
 
-pytestmark = [pytest.mark.django_db, pytest.mark.database(each=True)]
+pytestmark = pytest.mark.django_db
 
 
 @backwave.job("tests.store.debounced", unique="key", debounce=60, max_wait=600)

@@ -93,7 +93,7 @@ def compare_paths(store, job):
     return result is not None
 
 
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2 * SCALE))
 def test_generated_enqueues_give_the_same_results_and_rows_on_both_paths(seed):
     random, store, now, hits = Random(seed), default_store(), T0, 0  # noqa: S311 - test data
@@ -289,7 +289,7 @@ def test_the_harness_notices_that_a_broken_transaction_has_lost_an_enqueue():
             harness.run_until_idle()
 
 
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 def test_scripts_read_few_rows_of_a_large_table():
     default_store().enqueue([unique(n, unique_key=f"key {n}") for n in range(1, 4000)])
     ended = {"state": "succeeded", "cause": "succeeded", "terminal_at": T0, "unique_live": None}

@@ -49,7 +49,6 @@ def refuse_writes(execute, sql, *rest):
     return execute(sql, *rest)
 
 
-@pytest.mark.database(each=True)
 @of_each_kind
 @in_and_outside_transactions
 def test_read_only_shell_stores_no_job(job, block):

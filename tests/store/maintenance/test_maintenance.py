@@ -23,7 +23,7 @@ pytestmark = pytest.mark.django_db(transaction=True)
 
 @pytest.fixture
 def export_model():
-    with isolate_apps("tests.system.shop"):
+    with isolate_apps("tests.release.shop"):
 
         class Export(models.Model):
             job = models.ForeignKey(Job, models.SET_NULL, null=True, related_name="+")

@@ -28,7 +28,7 @@ from tests.support.builders import (
 )
 from tests.support.factories import JobFactory
 
-pytestmark = [pytest.mark.database(each=True), pytest.mark.cost("slow")]
+pytestmark = pytest.mark.slow
 
 DAILY = LimitSpec(rate=Rate.parse("1/day"))
 DECLARED = DeclaredLimits(
@@ -236,7 +236,7 @@ def assert_flat(small, large):
 @pytest.mark.parametrize(
     ("kind", "spread", "priorities"),
     [
-        case if case in BACKLOGS_IN_CI else pytest.param(*case, marks=pytest.mark.cost("long"))
+        case if case in BACKLOGS_IN_CI else pytest.param(*case, marks=pytest.mark.long)
         for case in product(BLOCKS, SPREADS, (1, 100))
     ],
 )

@@ -30,7 +30,7 @@ from tests.support.store import production
 from tests.support.store.maintenance_costs import ReadMeter
 from tests.support.store.reads import analyzed_plan
 
-pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.cost("slow")]
+pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.slow]
 
 LATER = T0 + 365 * DAY
 
@@ -160,7 +160,7 @@ def test_purge_of_limits_is_linear_if_it_was_planned_for_none(open_store, model,
 
 
 @pytest.mark.database("mysql")
-@pytest.mark.cost("long")
+@pytest.mark.long
 @pytest.mark.parametrize("count", [5_000, 200_000])
 def test_list_of_failures_does_not_read_other_jobs(count):
     def count_reads():

@@ -66,7 +66,7 @@ def test_purge_reads_a_workflow_once_and_not_for_each_of_its_jobs(open_store, ha
 
 
 @postgres
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 @pytest.mark.parametrize("has_join", [False, True])
 def test_later_batches_of_a_purge_do_not_read_the_workflow_again(open_store, has_join):
     workflow = new_id()
@@ -94,7 +94,7 @@ def test_purge_looks_past_the_jobs_of_an_unfinished_workflow(open_store):
 
 
 @postgres
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 def test_a_batch_of_expired_leases_does_not_read_the_whole_backlog(open_store):
     jobs = Job.objects.bulk_create(JobFactory.build_batch(600, state="leased", run=1))
     Lease.objects.bulk_create(
@@ -121,7 +121,7 @@ def leases_after_idle_time():
 
 
 @postgres
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 @pytest.mark.parametrize("orphans", [0, 100])
 def test_sweep_does_not_read_all_leases_for_each_job(store, leases_after_idle_time, orphans):
     Lease.objects.filter(pk__in=leases_after_idle_time[:orphans]).delete()
@@ -130,7 +130,7 @@ def test_sweep_does_not_read_all_leases_for_each_job(store, leases_after_idle_ti
 
 
 @postgres
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 def test_heartbeat_does_not_read_all_leases_for_each_lease(store, leases_after_idle_time):
     request = heartbeat_request(*leases_after_idle_time)
     assert rows_read(store, lambda: store.heartbeat(request, now=T0)) < 10 * 600
@@ -138,7 +138,7 @@ def test_heartbeat_does_not_read_all_leases_for_each_lease(store, leases_after_i
 
 
 @pytest.mark.database("mysql")
-@pytest.mark.cost("long")
+@pytest.mark.long
 def test_mysql_does_not_sort_the_whole_backlog_for_a_batch_of_expired_leases(open_store):
     jobs = Job.objects.bulk_create(JobFactory.build_batch(600, state="leased", run=1))
     Lease.objects.bulk_create(
@@ -214,7 +214,7 @@ def own_postgresql_server(transactional_db, monkeypatch):
         connection.close()
 
 
-@pytest.mark.cost("long")
+@pytest.mark.long
 @pytest.mark.database("postgresql", "mysql")
 @pytest.mark.usefixtures("own_postgresql_server")
 @pytest.mark.parametrize("statistics", maintenance_costs.STATISTICS)

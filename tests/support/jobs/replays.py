@@ -1,6 +1,6 @@
 """Making a durable function replay its steps."""
 
-from tests.system.durable_functions.conftest import ctx
+from tests.release.durable_functions.conftest import ctx
 
 
 def failing_once(calls):

@@ -44,7 +44,7 @@ class Replays:
             path = LOGS / f"order-{database}-{seed}-{worker}.txt"
             path.write_text("".join(f"{test}\n" for test in tests), encoding="utf-8")
             terminalreporter.write_line(
-                f"Replay: {prefix}python -m tests --database {database} --tier all --seed {seed} "
+                f"Replay: {prefix}python -m tests --database {database} --long --seed {seed} "
                 f"-n0 --randomly-dont-reorganize @{os.path.relpath(path)}"
             )
 

@@ -8,6 +8,7 @@ from backwave_django.core.lifecycle.checkpoints import (
     Checkpoint,
 )
 from backwave_django.core.lifecycle.job import LeasedJob
+from tests.conformance.subjects import Subject
 from tests.support.builders import (
     MINUTE,
     SECOND,
@@ -15,7 +16,6 @@ from tests.support.builders import (
     claim_request,
     new_job,
 )
-from tests.system.conformance.subjects import Subject
 
 NOW = T0 + SECOND
 

@@ -7,9 +7,9 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from testproject.devpostgres import PrivatePostgres
+from tests.release.formats.archives import unpack
 from tests.support.paths import ROOT
 from tests.support.recipes import Project, Request, Server
-from tests.system.released.archives import unpack
 
 BASELINE = "2.0.0"
 SETTINGS = """

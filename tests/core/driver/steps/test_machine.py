@@ -17,7 +17,7 @@ from backwave_django.core.lifecycle.outcomes import ReportedOutcome, ReportStatu
 from tests.support.core.driver_model import DriverModel
 from tests.support.core.drivers import FAILURE, SECOND, config, job
 
-pytestmark = pytest.mark.cost("slow")
+pytestmark = pytest.mark.slow
 
 SECONDS = st.sampled_from((0.0, 0.005, 0.02, 0.3, 1.0, 2.5, 7.0, 25.0, 90.0))
 SETTINGS = st.fixed_dictionaries(

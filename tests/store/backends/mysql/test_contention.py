@@ -11,10 +11,10 @@ from backwave_django.jobs.ids import new_id
 from backwave_django.models import Job
 from backwave_django.store import default_store
 from backwave_django.store.backends.mysql.connection import hold_named_lock
+from tests.release.torture.races.concurrency import run_concurrently
 from tests.support.builders import new_job
 from tests.support.store.mysql_sessions import sql
 from tests.support.variants import long_except
-from tests.system.torture.races.concurrency import run_concurrently
 
 pytestmark = [pytest.mark.database("mysql"), pytest.mark.django_db(transaction=True)]
 

@@ -19,6 +19,7 @@ from backwave_django.store import default_store
 from backwave_django.store.opening import open_job_transaction
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.time_limits import StatementTimeout
+from tests.conformance.subjects import locked_row
 from tests.support.builders import (
     ACTOR,
     DAY,
@@ -39,7 +40,6 @@ from tests.support.builders import (
 from tests.support.factories import JobFactory, PumpFactory
 from tests.support.store.mysql_sessions import run_on_other_connection, sql, wait_until_blocked
 from tests.support.waiting import until
-from tests.system.conformance.subjects import locked_row
 
 pytestmark = [pytest.mark.database("mysql"), pytest.mark.django_db(transaction=True)]
 

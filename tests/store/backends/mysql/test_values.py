@@ -72,7 +72,7 @@ def test_batches_larger_than_a_packet_are_cut(store):
     assert Job.objects.filter(state="succeeded", payload=text, output=text).count() == count
 
 
-@pytest.mark.cost("slow")
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", long_except(IfDuplicate, IfDuplicate.REPLACE, IfDuplicate.WAIT))
 def test_no_statement_of_an_enqueue_grows_with_its_batch(policy):
     def longest(numbers):

@@ -1,0 +1,241 @@
+"""The previous release goes on working while this tree is installed and migrates the tables."""
+
+import os
+import sys
+
+import pytest
+from django.core.management import call_command
+from django.db import connection
+
+from backwave_django import WorkflowHandle, operations
+from backwave_django.models import Job, Outcome, Pump, Workflow
+from tests.release.formats.archives import PREVIOUS_RELEASE, unpack
+from tests.release.formats.record import HERE
+from tests.release.processes.faults.servers import fetch
+from tests.release.processes.processes import ProcessRunner
+from tests.support.paths import ROOT
+
+#: Enqueues until the file in its argument exists, and then prints how many jobs it has enqueued.
+ENQUEUE = """
+import django, os, sys, threading
+django.setup()
+from keeper.jobs import echo
+count = 0
+while count < 20 or not os.path.exists(sys.argv[1]):
+    count += bool(echo.enqueue(count))
+    threading.Event().wait(0.03)
+print(count)
+"""
+START_WORKFLOWS = """
+import django
+django.setup()
+from backwave_django import chain
+from keeper.jobs import echo, end
+chain(end.s("gave_up"), echo.s(1)).enqueue(name="failing")
+chain(echo.s(2), echo.s(3)).enqueue(name="resumed")
+"""
+JOBS = """
+import backwave_django as backwave
+from keeper.settings import *
+
+@backwave.job("start", own_process=True)
+def start():
+    pass
+
+@backwave.job("use_store", own_process=True, retry=backwave.Retry(max_attempts=1))
+def use_store():
+    backwave.current().remember_atomic("enqueue", lambda: start.enqueue() and None)
+"""
+BATCH_JOBS = """
+import os
+import backwave_django as backwave
+from keeper.settings import *
+
+@backwave.job("index", **({"batch": backwave.Batch(5)} if hasattr(backwave, "Batch") else {}))
+def index(ids: list[int]):
+    with open(os.environ["CALLS"], "a") as file:
+        print(*ids, file=file)
+"""
+ENQUEUE_ITEMS = """
+import django
+django.setup()
+from batch_jobs import index
+index.enqueue_many([([number],) for number in range(600)])
+"""
+
+
+def succeeded() -> int:
+    return int(fetch("SELECT count(*) FROM backwave_job WHERE state = %s", "succeeded")[0][0])
+
+
+@pytest.fixture
+def runner(database_url, tmp_path):
+    options = "?transaction_mode=IMMEDIATE&timeout=20" if connection.vendor == "sqlite" else ""
+    environ = {"DATABASE_URL": database_url + options, "DJANGO_SETTINGS_MODULE": "keeper.settings"}
+    runner = ProcessRunner(environ=os.environ | environ, directory=tmp_path)
+    yield runner
+    runner.close()
+    print(runner.logs())  # noqa: T201 - shown with a failure
+
+
+@pytest.fixture
+def without_tables(database_url):
+    call_command("migrate", "backwave", "zero", verbosity=0)
+    yield
+    call_command("migrate", verbosity=0)
+
+
+def test_previous_release_has_other_code_than_this_tree():
+    def sources(root):
+        paths = (root / "backwave_django").rglob("*.py")
+        return {path.relative_to(root): path.read_bytes() for path in paths}
+
+    assert sources(unpack(PREVIOUS_RELEASE)) != sources(ROOT)
+
+
+def test_missing_history_is_an_error(monkeypatch, tmp_path):
+    monkeypatch.setattr("tests.release.formats.archives.ROOT", tmp_path)
+    with pytest.raises(RuntimeError, match="git fetch --unshallow"):
+        unpack(PREVIOUS_RELEASE)
+
+
+def test_old_pump_works_during_and_after_the_migrations(without_tables, runner):
+    def start(code, *arguments):  # -P keeps this checkout, the working directory, off the path.
+        path = os.pathsep.join(map(str, (code, HERE / "project")))
+        return runner.start(sys.executable, "-P", *arguments, environ={"PYTHONPATH": path})
+
+    old = unpack(PREVIOUS_RELEASE)
+    where = start(old, "-c", "import backwave_django; print(backwave_django.__file__)")
+    assert start(old, "-m", "django", "migrate").wait() == 0
+    assert (where.wait(), where.log.startswith(str(old))) == (0, True)
+
+    pump = start(old, "-m", "django", "runpumps")
+    senders = [start(old, "-c", ENQUEUE, str(runner.gate))]
+    runner.until(succeeded)
+    call_command("migrate", verbosity=0)
+    connection.close()
+    before = succeeded()
+    runner.until(lambda: succeeded() > before + 20, what="the old code goes on")
+    senders.append(start(ROOT, "-c", ENQUEUE, str(runner.gate)))
+    runner.open_gate()
+    assert [sender.wait() for sender in senders] == [0, 0]
+    total = sum(int(sender.log) for sender in senders)
+    runner.until(lambda: succeeded() == total)
+    assert operations.erase_owner("acme", actor="ada") == "erasing"
+    runner.until(lambda: operations.owner_status("acme") == "erased")
+    pump.terminate()
+    assert (pump.wait(), "halted" in pump.log) == (0, False)
+    assert not Job.objects.exclude(spent=0).exists()
+    assert Outcome.objects.filter(kind="succeeded").count() == Outcome.objects.count() == total
+
+
+def test_old_processes_honour_a_restart_and_run_a_resumed_workflow(runner):
+    path = (unpack(PREVIOUS_RELEASE), HERE / "project")
+    environ = {"PYTHONPATH": os.pathsep.join(map(str, path))}
+
+    def start_old(*arguments):
+        return runner.start(sys.executable, "-P", *arguments, environ=environ)
+
+    assert start_old("-c", START_WORKFLOWS).wait() == 0
+    failing, resumed = (WorkflowHandle(row.pk) for row in Workflow.objects.order_by("name"))
+    resumed.cancel(actor="ada")
+    pump = start_old("-m", "django", "runpumps")
+    runner.until(lambda: failing.refresh().is_finished)
+    copy = WorkflowHandle(failing.restart(actor="ada").restarted_as)
+    assert resumed.retry(actor="ada").result == "done"
+    runner.until(lambda: copy.refresh().is_finished and resumed.refresh().is_finished)
+    assert resumed.status == "succeeded"
+
+    failed = Job.objects.get(workflow=failing.id, state="dead_lettered")
+    requeue = start_old("-m", "django", "backwave_requeue", str(failed.pk))
+    assert (requeue.wait(), "workflow was restarted" in requeue.log) == (1, True)
+    pump.terminate()
+    assert pump.wait() == 0
+    assert Outcome.objects.filter(job_id=failed.pk).count() == 1
+
+
+def test_old_pump_runs_the_jobs_of_a_batch_alone_beside_a_new_one(runner, tmp_path):
+    def start(code, *arguments):
+        path = os.pathsep.join(map(str, (code, tmp_path, HERE / "project")))
+        environ = {"PYTHONPATH": path, "DJANGO_SETTINGS_MODULE": "batch_jobs", "CALLS": str(calls)}
+        return runner.start(sys.executable, "-P", *arguments, environ=environ)
+
+    calls = tmp_path / "calls"
+    (tmp_path / "batch_jobs.py").write_text(BATCH_JOBS)
+    old = unpack("2.1.0")  # This is the last release without batches.
+    pumps = [start(code, "-m", "django", "runpumps") for code in (old, ROOT)]
+    runner.until(lambda: Pump.objects.count() == 2)
+    assert start(ROOT, "-c", ENQUEUE_ITEMS).wait() == 0
+    runner.until(lambda: succeeded() == 600)
+    assert sorted(map(int, calls.read_text().split())) == list(range(600))
+    old_pump = Pump.objects.get(pid=pumps[0].pid)
+    assert not Outcome.objects.filter(pump_id=old_pump.pk).exclude(leader=None).exists()
+    assert Outcome.objects.count() == 600
+
+
+class Installation:
+    """A project whose copy of the package can be replaced under its running processes."""
+
+    def __init__(self, runner, folder, *, versions):
+        self._runner = runner
+        # A worker would keep its version if the link were itself on the path, as a release's is.
+        self._link = folder / "backwave_django"
+        first, self._second = (version / "backwave_django" for version in versions)
+        self._link.symlink_to(first)
+        self._metadata = folder / "backwave_django-0.dist-info" / "METADATA"
+        self._metadata.parent.mkdir()
+        self._metadata.write_text("Name: backwave-django\nVersion: 1\n")
+        (folder / "own_jobs.py").write_text(JOBS)
+        self._environ = {
+            "PYTHONPATH": os.pathsep.join(map(str, (folder, HERE / "project"))),
+            "DJANGO_SETTINGS_MODULE": "own_jobs",
+            "PYTHONSAFEPATH": "1",
+        }
+
+    def start(self, *command):
+        return self._runner.start(sys.executable, "-m", "django", *command, environ=self._environ)
+
+    def enqueue(self, name):
+        assert self.start("backwave_enqueue", name).wait() == 0
+
+    def replace_package(self):
+        self._link.unlink()
+        self._link.symlink_to(self._second)
+        self._metadata.write_text("Name: backwave-django\nVersion: 2\n")
+
+
+@pytest.fixture(params=["upgrade", "rollback"])
+def installation(request, runner, tmp_path):
+    connection.close()
+    versions = [unpack(PREVIOUS_RELEASE), ROOT]
+    if request.param == "rollback":
+        versions.reverse()
+    return Installation(runner, tmp_path, versions=versions)
+
+
+@pytest.mark.long
+@pytest.mark.platform("posix")
+def test_job_waits_for_a_restart_rather_than_run_in_another_version(runner, installation):
+    worker = installation.start("runpumps")
+    runner.until(Pump.objects.exists)
+    installation.replace_package()
+    installation.enqueue("start")
+    assert runner.until(Outcome.objects.first).kind == "unroutable"
+    assert "restart the worker" in worker.log
+    assert Job.objects.values_list("state", "spent").get() == ("scheduled", 0)
+    worker.terminate()
+    worker.wait()
+    installation.start("runpumps")
+    runner.until(Job.objects.filter(state="succeeded").exists)
+
+
+@pytest.mark.long
+@pytest.mark.platform("linux")
+def test_forks_can_use_the_store_after_the_package_is_replaced(runner, installation):
+    installation.start("runpumps")
+    installation.enqueue("start")
+    runner.until(Job.objects.filter(wire_name="start", state="succeeded").exists)
+    installation.replace_package()
+    installation.enqueue("use_store")
+    outcome = runner.until(Outcome.objects.filter(job__wire_name="use_store").first)
+    assert outcome.kind == "succeeded", outcome.traceback

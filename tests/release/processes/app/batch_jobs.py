@@ -1,0 +1,72 @@
+"""The jobs with batches that tests with real processes run."""
+
+import asyncio
+import json
+import os
+import signal
+import threading
+from pathlib import Path
+
+from django.contrib.auth.models import Group
+
+import backwave_django as backwave
+from tests.release.processes.app import ledger
+
+QUICK = backwave.Retry(max_attempts=3, initial=0.01, jitter=0)
+#: These items are rejected, make their call hang, and kill its process.
+REJECTED, HANGING, FATAL = -1, -2, -3
+
+
+def read_calls(ledger_path: Path) -> list[list[int]]:
+    path = ledger_path.with_suffix(".calls")
+    return list(map(json.loads, path.read_text().splitlines())) if path.exists() else []
+
+
+def _begin_call(ids: list[int], ctx: backwave.JobContext) -> None:
+    with Path(os.environ[ledger.LEDGER_VARIABLE]).with_suffix(".calls").open("a") as file:
+        file.write(f"{ids}\n")
+    if REJECTED in ids:
+        ctx.fail(REJECTED, backwave.GiveUp("rejected"))
+    if FATAL in ids:
+        os.kill(os.getpid(), signal.SIGKILL)
+
+
+def _run_until_open(ids: list[int], gate: str, ctx: backwave.JobContext) -> None:
+    _begin_call(ids, ctx)
+    while HANGING in ids or (gate and not Path(gate).exists()):
+        threading.Event().wait(0.02)
+        ctx.raise_if_cancelled()
+
+
+@backwave.job("field.index", batch=backwave.Batch(4), retry=QUICK)
+def index(ids: list[int], gate: str = "", ctx: backwave.JobContext = backwave.context()) -> None:
+    """Run until the gate, if there is one, is open or the call is cancelled."""
+    _run_until_open(ids, gate, ctx)
+
+
+@backwave.job("field.embed", batch=backwave.Batch(1_000), limit=backwave.Limit("embeddings", 4))
+def embed(ids: list[int], gate: str, ctx: backwave.JobContext = backwave.context()) -> None:
+    """Run until the gate is open, in calls of the largest size."""
+    _run_until_open(ids, gate, ctx)
+
+
+@backwave.job("field.aindex", batch=backwave.Batch(4, wait=600), retry=QUICK)
+async def aindex(ids: list[int], ctx: backwave.JobContext = backwave.context()) -> None:
+    """Run on the event loop, after a long wait for the batch."""
+    await asyncio.sleep(0)
+    _begin_call(ids, ctx)
+
+
+@backwave.job("field.index_apart", batch=backwave.Batch(4), retry=QUICK, own_process=True)
+def index_apart(ids: list[int], ctx: backwave.JobContext = backwave.context()) -> None:
+    """Run in a process of its own."""
+    _begin_call(ids, ctx)
+
+
+if os.environ.get("FIELD_ATOMIC_BATCH"):
+
+    @backwave.job("field.count", batch=backwave.Batch(4), retry=QUICK, atomic=True)
+    def count(ids: list[int], gate: str, ctx: backwave.JobContext = backwave.context()) -> None:
+        """Write a row for each item, and commit once the gate is open."""
+        Group.objects.bulk_create(Group(name=f"{item} {os.urandom(4).hex()}") for item in ids)
+        _run_until_open(ids, gate, ctx)

@@ -1,1 +1,0 @@
-"""Suites that test the system as a whole. Each one keeps its own helpers."""

@@ -1,8 +1,0 @@
-"""The app's configuration."""
-
-from django.apps import AppConfig
-
-
-class FaultsConfig(AppConfig):
-    name = "tests.system.processes.faults"
-    label = "ground"

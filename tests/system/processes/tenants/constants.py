@@ -1,5 +1,0 @@
-"""A module that a tenant is the first to import."""
-
-from tests.system.processes.tenants.jobs import child
-
-CALL = child.s("constant")
