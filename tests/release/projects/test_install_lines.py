@@ -1,7 +1,6 @@
 """Each install line of the docs gives what its section needs, with only the extras that it names.
 
-The extras that take long to install are marked long. The long tier
-takes the rest, and needs MariaDB and its driver.
+The extras that take long to install are in long tests, which need MariaDB and its driver.
 """
 
 import ast
