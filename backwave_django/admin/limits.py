@@ -1,7 +1,7 @@
 """The Limits page, and the actions that set a limit and lift a hold.
 
 An operator's limit overrides the one from the code or the settings. With a *kept* limit, a job
-keeps its slot from its first start until it has finished, and is called a *holder*.
+keeps its slot from its first start until it has finished, and is called a *keeper*.
 """
 
 from collections.abc import Mapping, Sequence
@@ -40,11 +40,11 @@ from backwave_django.core.limits.keys import (
 )
 from backwave_django.core.limits.rates import is_strict, parse_stored_rate
 from backwave_django.models import Limit
-lazy from backwave_django.monitor.holders import describe_holders
+lazy from backwave_django.monitor.keepers import describe_keepers
 lazy from backwave_django.monitor.limits import unknown_key_warnings
 
-#: The page names the holders of at most this many kept limits.
-_MAX_KEYS_WITH_HOLDERS: Final = 10
+#: The page names the keepers of at most this many kept limits.
+_MAX_KEYS_WITH_KEEPERS: Final = 10
 
 #: A limit, or a queue, which has one.
 type LimitTarget = monitor.LimitView | monitor.QueueView
@@ -209,10 +209,10 @@ LIFT_HOLD_ACTION: Final[Action[monitor.LimitView]] = Action(
 )
 
 
-def _describe_holders_of_first_keys(
+def _describe_keepers_of_first_keys(
     limits: Sequence[monitor.LimitView], *, clock: datetime
 ) -> list[list[str]]:
-    """Return the descriptions of each limit's holders.
+    """Return the descriptions of each limit's keepers.
 
     That takes queries for each key, so only a few get them, and those without a free slot go first.
     """
@@ -220,8 +220,8 @@ def _describe_holders_of_first_keys(
     notes = {
         view.key: [_("Search for this key to see which jobs keep its slots.")] for view in kept
     }
-    for view in kept[:_MAX_KEYS_WITH_HOLDERS]:
-        notes[view.key] = describe_holders(view.key, clock=clock)
+    for view in kept[:_MAX_KEYS_WITH_KEEPERS]:
+        notes[view.key] = describe_keepers(view.key, clock=clock)
     return [notes.get(view.key, []) for view in limits]
 
 
@@ -238,8 +238,8 @@ class LimitAdmin(SinglePageListAdmin, ListOnlyAdmin, RowActionsAdmin):
         limits = monitor.list_known_limits(prefix.removesuffix("*"), clock=clock)
         rows = [self._build_list_row(request, view) for view in limits]
         if has_perm(request, "view_job"):
-            holders = _describe_holders_of_first_keys(limits, clock=clock)
-            rows = [{**row, "holders": each} for row, each in zip(rows, holders, strict=True)]
+            keepers = _describe_keepers_of_first_keys(limits, clock=clock)
+            rows = [{**row, "keepers": each} for row, each in zip(rows, keepers, strict=True)]
         return {
             "limits": rows,
             "beginning": prefix,

@@ -181,7 +181,7 @@ class _DashboardBuilder:
             rows.append(_hidden_alerts_row(hidden))
         rows += self._backlog_alert_rows()
         first_rows, more_rows = _split_alert_rows(rows)
-        marks = [mark for mark in overview.marks if self._visible_sections[mark.source]]
+        markers = [marker for marker in overview.markers if self._visible_sections[marker.source]]
         failures_url = self._admin_url("failuregroup", "changelist")
         if has_perm(self._request, "view_workflow"):
             audit.prefetch_workflow_names(overview.actions)
@@ -193,7 +193,7 @@ class _DashboardBuilder:
             "lacks_workers": not overview.pumps
             and not all(map(may_group_be_absent, get_config().groups)),
             "tiles": list(self._build_tiles()),
-            **history.history_charts_context(overview.activity, marks),
+            **history.history_charts_context(overview.activity, markers),
             "has_quarantined": any(row.quarantined for row in overview.failures),
             "failures": [
                 (

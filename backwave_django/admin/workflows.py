@@ -1,8 +1,8 @@
 """The pages of workflows, and their actions: retry, restart and cancel.
 
-A workflow's ``mark`` records that it was cancelled or restarted. The parts that a job enqueues with
+A workflow's ``seal`` records that it was cancelled or restarted. The parts that a job enqueues with
 ``ctx.gather`` form a workflow too. That job is then the ``gatherer``. If it works for a workflow
-that was cancelled or restarted, at any depth, ``mark_above`` is that workflow's mark.
+that was cancelled or restarted, at any depth, ``seal_above`` is that workflow's seal.
 """
 
 from collections.abc import Callable, Iterator, Mapping
@@ -38,7 +38,7 @@ from backwave_django.core.actions import ActionResult, WorkflowAnswer
 from backwave_django.core.celery_names import readable_job_name
 from backwave_django.core.lifecycle.progress import percent_from_counts
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState
-from backwave_django.core.lifecycle.workflow_marks import find_restart_refusal, find_retry_refusal
+from backwave_django.core.lifecycle.workflow_seals import find_restart_refusal, find_retry_refusal
 from backwave_django.core.lifecycle.workflows import (
     FAILED_STATES,
     RetryScope,
@@ -51,7 +51,7 @@ from backwave_django.models import Job, Workflow
 from backwave_django.monitor.formats import format_number
 from backwave_django.operations.workflows import find_refusal_to_start
 lazy from backwave_django.admin.base.changelist import KeysetChangeList, WorkflowChangeList
-lazy from backwave_django.admin.display.graph import Diagram, NodeGroup, draw_workflow_diagram
+lazy from backwave_django.admin.display.graph import Diagram, NodeCluster, draw_workflow_diagram
 lazy from backwave_django.admin.display.links import format_link, link_ids, link_to_subject
 lazy from backwave_django.admin.jobs.action_results import describe_parts_and_events
 lazy from backwave_django.admin.jobs.action_warnings import (
@@ -173,16 +173,16 @@ def _can_cancel(workflow: monitor.WorkflowDetail) -> bool:
         return True
     # Cancelling a finished workflow still has a use: it keeps requeues from reviving its jobs.
     may_come_back = workflow.has_jobs_to_retry or workflow.has_cancelled_dependents
-    return may_come_back and workflow.mark is None
+    return may_come_back and workflow.seal is None
 
 
 def _can_retry(workflow: monitor.WorkflowDetail) -> bool:
-    is_refused = find_retry_refusal(workflow.mark, workflow.record.counts) or workflow.mark_above
+    is_refused = find_retry_refusal(workflow.seal, workflow.record.counts) or workflow.seal_above
     return workflow.has_jobs_to_retry and not (is_refused or workflow.unfinished_parts)
 
 
 def _can_restart(workflow: monitor.WorkflowDetail) -> bool:
-    is_refused = find_restart_refusal(workflow.mark, workflow.record.counts) or workflow.mark_above
+    is_refused = find_restart_refusal(workflow.seal, workflow.record.counts) or workflow.seal_above
     return not (is_refused or workflow.unfinished_parts or workflow.record.deleted_state)
 
 
@@ -310,16 +310,16 @@ class WorkflowAdmin(RowActionsAdmin):
         self, target: monitor.WorkflowDetail, *, clock: datetime
     ) -> ConfirmationDetails:
         """Describe a workflow for the confirmation page: its number of jobs in each state."""
-        facts = [_format_state_counts(target.record.counts), self._describe_mark_above(target)]
+        facts = [_format_state_counts(target.record.counts), self._describe_seal_above(target)]
         return ConfirmationDetails(_as_workflow_model(target), [*filter(None, facts)])
 
-    def _describe_mark_above(self, target: monitor.WorkflowDetail) -> str:
-        if (mark := target.mark_above) is None:
+    def _describe_seal_above(self, target: monitor.WorkflowDetail) -> str:
+        if (seal := target.seal_above) is None:
             return ""
         text = _("These jobs are parts of workflow %(id)s, which was cancelled. Retry that one.")
-        if mark.restarted_as is not None:
+        if seal.restarted_as is not None:
             text = _("These jobs are parts of workflow %(id)s, which was restarted.")
-        return link_ids(text % {"id": mark.workflow_id}, self.row_url)
+        return link_ids(text % {"id": seal.workflow_id}, self.row_url)
 
     def describe_gatherers(
         self, request: HttpRequest, gatherers: Mapping[UUID, Job]
@@ -359,8 +359,8 @@ class WorkflowAdmin(RowActionsAdmin):
                 record,
             ),
             "gatherer": self.describe_gatherers(request, gatherers).get(record.id),
-            "mark_above": self._describe_mark_above(target),
-            "is_incomplete": target.status is WorkflowStatus.CANCELLED and target.mark is None,
+            "seal_above": self._describe_seal_above(target),
+            "is_incomplete": target.status is WorkflowStatus.CANCELLED and target.seal is None,
             "cancelled": cells.relative_time_html(record.cancelled_at, now=clock),
             "unfinished": sum(
                 count for state, count in record.counts.items() if state not in TERMINAL_JOB_STATES
@@ -396,8 +396,8 @@ class WorkflowAdmin(RowActionsAdmin):
         ]
 
     def _draw_diagram(self, graph: monitor.WorkflowGraph, request: HttpRequest) -> Diagram:
-        def url(node_group: NodeGroup) -> str:
-            first, *others = node_group.nodes
+        def url(cluster: NodeCluster) -> str:
+            first, *others = cluster.nodes
             return "" if others else self._job_url(request, first.id)
 
         return draw_workflow_diagram(graph, url=url, state=monitor.state_label)

@@ -191,14 +191,14 @@ def _revoke_by_stamped_headers(
     """
     if isinstance(headers, list):
         headers = dict(pair.split("=", 1) for pair in headers)
-    marks = set(stamp_revocation_keys(headers))
+    markers = set(stamp_revocation_keys(headers))
     signal = _parse_signal_number(signal)
-    for mark in marks:
-        tables.try_create_marker(mark)
+    for marker in markers:
+        tables.try_create_marker(marker)
     if not terminate:
         return f"headers {headers} flagged as revoked, but not terminated"
     for job_id, message, _pump_id, _began_at in _iter_running_tasks():
-        if not marks.isdisjoint(message.revocation_keys_for_stamps()):
+        if not markers.isdisjoint(message.revocation_keys_for_stamps()):
             _terminate_job(job_id, signal)
     return f"headers {headers} revoked"
 

@@ -10,7 +10,7 @@ from uuid import UUID
 from msgspec import Struct
 
 from backwave_django.core.lifecycle.states import JobState
-from backwave_django.core.lifecycle.workflow_marks import WORKFLOW_CANCELLED, WORKFLOW_RESTARTED
+from backwave_django.core.lifecycle.workflow_seals import WORKFLOW_CANCELLED, WORKFLOW_RESTARTED
 
 #: The ``detail`` of a requeue that repeats finished work, or leaves a job out for that reason.
 KEY_SUCCEEDED = "another job with its unique key has succeeded since"

@@ -467,7 +467,7 @@ class Store(Protocol):
 
         - It cancels the waiting jobs without an exemption (cause ``operator``), and asks the
           running ones to stop. If such a job's workflow has only jobs of this owner, that workflow
-          is marked as cancelled.
+          is sealed as cancelled.
         - If the erasure is due, all jobs have ended, and no marked job has failed, it deletes the
           jobs that ``delete`` would accept, and the schedules that code does not declare.
         """
@@ -521,8 +521,8 @@ class Store(Protocol):
           depth. Each is audited, and appears in the ``dependents`` of one result.
         - Such a dependent stays cancelled if it needs another failed parent, or if it is the
           job that requeues the rest after a trial requeue (``REQUEUE_REST_JOB_TYPE``).
-        - The failed jobs and the dependents in a workflow that is marked as cancelled are
-          ``refused``, and so are its cancelled jobs. A retry of the workflow lifts the mark.
+        - The failed jobs and the dependents in a workflow that is sealed as cancelled are
+          ``refused``, and so are its cancelled jobs. A retry of the workflow lifts the seal.
         - A dependent, or a cancelled job that has never run, keeps a due time in the future.
         """
 
@@ -593,8 +593,8 @@ class Store(Protocol):
     def cancel_workflow(self, workflow_id: UUID, *, actor: Actor, now: datetime) -> WorkflowAnswer:
         """Cancel the workflow's waiting jobs, and ask its running jobs to stop. Audited.
 
-        This marks the workflow as cancelled, even if it has failed: see ``requeue``. The result is
-        ``refused`` if all jobs have ended, and a new mark would hold none of them back.
+        This seals the workflow as cancelled, even if it has failed: see ``requeue``. The result is
+        ``refused`` if all jobs have ended, and a new seal would hold none of them back.
         """
 
     def retry_workflow(
@@ -605,7 +605,7 @@ class Store(Protocol):
         Requeued jobs wait for each other again, but not for ended jobs that are not requeued. The
         jobs that ``select_jobs_losing_checkpoints`` returns lose their checkpoints, except for
         events. The result is ``refused`` if there is nothing to retry, and ``conflict`` if an
-        unfinished job holds the unique key of a job to retry. A retry lifts a cancellation's mark.
+        unfinished job holds the unique key of a job to retry. A retry lifts a cancellation's seal.
         """
 
     def restart_workflow(

@@ -180,11 +180,11 @@ class Ports(Struct, frozen=True, kw_only=True):
         return self.store().clock()
 
 
-class _PortsHolder:
+class _PortsCell:
     ports: Ports | None = None
 
 
-_ports_holder: Final = _PortsHolder()
+_ports_cell: Final = _PortsCell()
 
 
 def swap_ports(ports: Ports | None) -> Ports | None:
@@ -192,7 +192,7 @@ def swap_ports(ports: Ports | None) -> Ports | None:
 
     The caller can use the result to restore them.
     """
-    previous, _ports_holder.ports = _ports_holder.ports, ports
+    previous, _ports_cell.ports = _ports_cell.ports, ports
     return previous
 
 
@@ -201,7 +201,7 @@ def get_ports() -> Ports:
 
     Raises ``AppRegistryNotReady`` while Django is starting.
     """
-    ports = _ports_holder.ports
+    ports = _ports_cell.ports
     if ports is None:
         raise AppRegistryNotReady(
             "jobs can only be enqueued once django.setup() has run with 'backwave_django' in "

@@ -2,8 +2,6 @@
 
 A ``Workflow`` collects jobs in a ``with`` block, and inserts them atomically when the block ends.
 ``chain`` and ``parallel`` build an immutable ``Graph``, whose ``enqueue`` fills such a workflow.
-
-Here, a *part* is a call or a graph inside another graph. It has nothing to do with ``ctx.gather``.
 """
 
 # Django's ``Task`` is generic only for type checkers.
@@ -38,12 +36,12 @@ from backwave_django.jobs.tasks.adapter import task_to_job_type
 from backwave_django.jobs.validators import check_enum_member, check_key
 
 type After = JobHandle | UUID | Sequence[JobHandle | UUID]
-type Part = Signature | Graph
+type Element = Signature | Graph
 type Handles = tuple[JobHandle, ...]
 
 
 _STEP_HINT = "pass a job type, its options, or a call: flow.add(charge.s(42), after=ok)"
-_PART_HINT: Final = "pass calls, chains and groups: chain(fetch.s(1), parse.s())"
+_ELEMENT_HINT: Final = "pass calls, chains and groups: chain(fetch.s(1), parse.s())"
 
 
 class WorkflowStepJobType[**P, R](Protocol):
@@ -286,27 +284,27 @@ class Graph:
     'sums'
     """
 
-    def __init__(self, parts: tuple[Part, ...], *, is_parallel: bool) -> None:
-        self._parts = parts
+    def __init__(self, elements: tuple[Element, ...], *, is_parallel: bool) -> None:
+        self._elements = elements
         self._is_parallel = is_parallel
 
     def __repr__(self) -> str:
         fragments: list[str] = []
-        pending: list[Part | str] = [self]
+        pending: list[Element | str] = [self]
         while pending:
-            part = pending.pop()
-            if isinstance(part, Graph):
-                fragments.append("parallel(" if part._is_parallel else "chain(")  # noqa: SLF001 - the same class
-                # Put a comma before each part, and drop the first comma.
-                separated = [item for inner in part._parts for item in (", ", inner)][1:]  # noqa: SLF001 - the same class
+            element = pending.pop()
+            if isinstance(element, Graph):
+                fragments.append("parallel(" if element._is_parallel else "chain(")  # noqa: SLF001 - the same class
+                # Put a comma before each element, and drop the first comma.
+                separated = [item for inner in element._elements for item in (", ", inner)][1:]  # noqa: SLF001 - the same class
                 pending.extend((")", *reversed(separated)))
             else:
-                fragments.append(part if isinstance(part, str) else repr(part))
+                fragments.append(element if isinstance(element, str) else repr(element))
         return "".join(fragments)
 
-    def then(self, *parts: Part) -> Graph:
+    def then(self, *parts: Element) -> Graph:
         """Return a graph that runs this one, and then each of ``parts`` in order."""
-        return Graph((self, *_flatten_and_validate_parts(parts)), is_parallel=False)
+        return Graph((self, *_flatten_and_validate_elements(parts)), is_parallel=False)
 
     def place(self, flow: Workflow, after: tuple[JobHandle, ...] = ()) -> tuple[JobHandle, ...]:
         """Add the graph's calls to ``flow``.
@@ -316,38 +314,38 @@ class Graph:
         # Each ``then`` nests one level deeper, so recursion would overflow the stack after a few
         # hundred. Instead, ``walkers`` is a stack with one generator for each graph that is being
         # placed.
-        walkers = [self._walk_parts_with_parents(after)]
-        # The last jobs of the part that was just placed, or ``None`` to start a new generator.
+        walkers = [self._walk_elements_with_parents(after)]
+        # The last jobs of the element that was just placed, or ``None`` to start a new generator.
         last_jobs = None
         while walkers:
             try:
-                part, parents = walkers[-1].send(last_jobs)  # type: ignore[arg-type]  # None starts it
+                element, parents = walkers[-1].send(last_jobs)  # type: ignore[arg-type]  # None starts it
             except StopIteration as stop:
                 walkers.pop()
                 last_jobs = after = stop.value
                 continue
-            if isinstance(part, Graph):
-                walkers.append(part._walk_parts_with_parents(parents))  # noqa: SLF001 - the same class
+            if isinstance(element, Graph):
+                walkers.append(element._walk_elements_with_parents(parents))  # noqa: SLF001 - the same class
                 last_jobs = None
             else:
-                last_jobs = (flow.add(part, after=parents),)
+                last_jobs = (flow.add(element, after=parents),)
         return after
 
-    def _walk_parts_with_parents(
+    def _walk_elements_with_parents(
         self, after: Handles
-    ) -> Generator[tuple[Part, Handles], Handles, Handles]:
-        """Yield each part of this graph with the jobs that it must wait for.
+    ) -> Generator[tuple[Element, Handles], Handles, Handles]:
+        """Yield each element of this graph with the jobs that it must wait for.
 
-        The caller sends back the last jobs of that part. The generator returns the last jobs of the
-        whole graph.
+        The caller sends back the last jobs of that element. The generator returns the last jobs of
+        the whole graph.
         """
         if not self._is_parallel:
-            for part in self._parts:
-                after = yield part, after
+            for element in self._elements:
+                after = yield element, after
             return after
         last_jobs: list[JobHandle] = []
-        for part in self._parts:
-            last_jobs.extend((yield part, after))
+        for element in self._elements:
+            last_jobs.extend((yield element, after))
         # After an empty group, the next step waits for whatever came before the group.
         return tuple(dict.fromkeys(last_jobs)) or after
 
@@ -379,17 +377,17 @@ class Graph:
     def calls(self) -> tuple[Signature, ...]:
         """Return every call, in the order in which they are inserted."""
         signatures: list[Signature] = []
-        pending: list[Part] = [self]
+        pending: list[Element] = [self]
         while pending:
-            part = pending.pop()
-            if isinstance(part, Graph):
-                pending.extend(reversed(part._parts))  # noqa: SLF001 - the same class
+            element = pending.pop()
+            if isinstance(element, Graph):
+                pending.extend(reversed(element._elements))  # noqa: SLF001 - the same class
             else:
-                signatures.append(part)
+                signatures.append(element)
         return tuple(signatures)
 
 
-def chain(*parts: Part | Iterable[Part]) -> Graph:
+def chain(*parts: Element | Iterable[Element]) -> Graph:
     """Return a graph whose calls run in order. Each starts when the one before has succeeded.
 
     Outputs are not passed on as arguments. Read them with ``ctx.output_of``. Raises
@@ -399,10 +397,10 @@ def chain(*parts: Part | Iterable[Part]) -> Graph:
     >>> harness.run_until_idle(), flow.refresh().status
     (1, <WorkflowStatus.FAILED: 'failed'>)
     """
-    return Graph(_flatten_and_validate_parts(parts), is_parallel=False)
+    return Graph(_flatten_and_validate_elements(parts), is_parallel=False)
 
 
-def parallel(*parts: Part | Iterable[Part]) -> Graph:
+def parallel(*parts: Element | Iterable[Element]) -> Graph:
     """Return a graph whose calls can run at the same time. Use ``then`` to wait for all of them.
 
     Raises ``InvalidOption``.
@@ -411,16 +409,16 @@ def parallel(*parts: Part | Iterable[Part]) -> Graph:
     >>> harness.run_until_idle()
     4
     """
-    return Graph(_flatten_and_validate_parts(parts), is_parallel=True)
+    return Graph(_flatten_and_validate_elements(parts), is_parallel=True)
 
 
-def _flatten_and_validate_parts(parts: Iterable[Any]) -> tuple[Part, ...]:
-    flattened: list[Part] = []
-    for part in parts:
-        if isinstance(part, Signature | Graph):
-            flattened.append(part)
-        elif isinstance(part, Iterable) and not isinstance(part, str | bytes):
-            flattened.extend(_flatten_and_validate_parts(part))
+def _flatten_and_validate_elements(elements: Iterable[Any]) -> tuple[Element, ...]:
+    flattened: list[Element] = []
+    for element in elements:
+        if isinstance(element, Signature | Graph):
+            flattened.append(element)
+        elif isinstance(element, Iterable) and not isinstance(element, str | bytes):
+            flattened.extend(_flatten_and_validate_elements(element))
         else:
-            raise InvalidOption("part", part, _PART_HINT)
+            raise InvalidOption("part", element, _ELEMENT_HINT)
     return tuple(flattened)

@@ -25,7 +25,7 @@ from backwave_django.core.actions import (
     count_reasons,
     list_warnings,
 )
-from backwave_django.core.lifecycle.workflow_marks import WORKFLOW_CANCELLED, WORKFLOW_RESTARTED
+from backwave_django.core.lifecycle.workflow_seals import WORKFLOW_CANCELLED, WORKFLOW_RESTARTED
 from backwave_django.management.progress import InterruptibleProgress
 from backwave_django.monitor.jobs.gatherers import name_gatherers
 from backwave_django.monitor.remedies import read_hanging_job_advice

@@ -6,7 +6,7 @@ its limit is not reserved for another job. The claim applies the same rules in
 ``store.sql.blocking``.
 
 Under a *kept* limit, a job keeps its slot from its first start until it has finished, even while it
-waits. Such a job is a *holder*, and is not blocked by the slots that other holders keep.
+waits. Such a job is a *keeper*, and is not blocked by the slots that other keepers keep.
 """
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
@@ -26,7 +26,7 @@ from backwave_django.jobs.declare.registry import declared_limits
 from backwave_django.models import Lease, Queue
 from backwave_django.models.queue import JobTypePause
 from backwave_django.monitor.formats import format_instant
-from backwave_django.monitor.holders import MAX_HOLDERS, describe_holders
+from backwave_django.monitor.keepers import MAX_NAMED_JOBS, describe_keepers
 from backwave_django.monitor.limits import (
     LimitView,
     describe_closed_window,
@@ -94,7 +94,7 @@ class BlockerFinder:
         self._clock = clock
         self._pause_details = pause_details
         self._read_running_job_ids = cache(_read_running_job_ids)
-        self._describe_holders = cache(partial(describe_holders, clock=clock))
+        self._describe_keepers = cache(partial(describe_keepers, clock=clock))
         # These assignments fill the cached properties below, which then read nothing.
         if queue_rows is not None:
             self._queue_rows = queue_rows
@@ -127,7 +127,7 @@ class BlockerFinder:
         """Yield what blocks any job that has these properties.
 
         Besides limit keys, ``keys`` may have the key of a queue's own limit, ``queue:NAME``. It may
-        also have *slot keys*, each of which says that the job is not yet a holder of a kept limit,
+        also have *slot keys*, each of which says that the job is not yet a keeper of a kept limit,
         and so needs a free slot of it. ``keys_needed_to_start`` adds those to a job's limit keys.
         """
         if deadline is not None and deadline <= self._clock:
@@ -183,14 +183,14 @@ class BlockerFinder:
     def _describe_kept_slots(self, view: LimitView) -> str:
         assert view.effective.number_from is not None
         source = describe_limit_source(view.key, view.effective.number_from)
-        return " ".join([describe_kept_slots(view), source, *self._describe_holders(view.key)])
+        return " ".join([describe_kept_slots(view), source, *self._describe_keepers(view.key)])
 
     def _describe_full_limit(self, view: LimitView) -> str:
         assert view.effective.number_from is not None
         sentences = [describe_reached_concurrency_limit(view)]
         running = self._read_running_job_ids(view.key)
-        params = {"jobs": ", ".join(map(str, running[:MAX_HOLDERS]))}
-        if len(running) > MAX_HOLDERS:
+        params = {"jobs": ", ".join(map(str, running[:MAX_NAMED_JOBS]))}
+        if len(running) > MAX_NAMED_JOBS:
             sentences.append(_("Held by %(jobs)s and others.") % params)
         elif running:
             sentences.append(_("Held by %(jobs)s.") % params)
@@ -240,7 +240,7 @@ def _describe_rate(view: LimitView) -> str:
 
 
 def _read_running_job_ids(key: str) -> list[UUID]:
-    """Return up to ``MAX_HOLDERS + 1`` jobs that are running under the limit of ``key``."""
+    """Return up to ``MAX_NAMED_JOBS + 1`` jobs that are running under the limit of ``key``."""
     queue = parse_queue_key(key)
     # A lease with a ``leader`` shares another job's batch call, and takes no slot.
     leases = Lease.objects.using(get_config().database).filter(leader=None)
@@ -248,5 +248,5 @@ def _read_running_job_ids(key: str) -> list[UUID]:
         leases.filter(has_limit_key_condition(key)) if queue is None else leases.filter(queue=queue)
     )
     return sorted(
-        holding_leases.order_by("job_id").values_list("job_id", flat=True)[: MAX_HOLDERS + 1]
+        holding_leases.order_by("job_id").values_list("job_id", flat=True)[: MAX_NAMED_JOBS + 1]
     )

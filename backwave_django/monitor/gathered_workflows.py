@@ -10,7 +10,7 @@ from uuid import UUID
 from django.db.models import OuterRef, Subquery, UUIDField
 
 from backwave_django.conf import get_config
-from backwave_django.core.lifecycle.workflow_marks import WorkflowMark
+from backwave_django.core.lifecycle.workflow_seals import WorkflowSeal
 from backwave_django.models import Dependency, Job, Workflow
 from backwave_django.store import default_store
 
@@ -44,16 +44,16 @@ def load_gatherers(rows: Iterable[tuple[UUID, str, UUID | None]]) -> dict[UUID, 
     }
 
 
-def find_mark_above(gatherer: Job | None) -> WorkflowMark | None:
+def find_seal_above(gatherer: Job | None) -> WorkflowSeal | None:
     """Return the outermost cancelled or restarted workflow above a gatherer, or ``None``.
 
     A gatherer may itself be in a workflow, which may have a gatherer too, so this walks upwards.
-    The result, a *mark*, has that workflow's ID, and the ID of its copy if it was restarted.
+    The result, a *seal*, has that workflow's ID, and the ID of its copy if it was restarted.
     """
     outermost = None
     seen = set()
     while gatherer is not None and gatherer.workflow is not None and gatherer.pk not in seen:
         seen.add(gatherer.pk)
-        outermost = default_store().read_marks_by_job([gatherer.pk]).get(gatherer.pk, outermost)
+        outermost = default_store().read_seals_by_job([gatherer.pk]).get(gatherer.pk, outermost)
         gatherer = read_gatherers([gatherer.workflow]).get(gatherer.workflow)
     return outermost

@@ -6,7 +6,7 @@ A rate limit is a *bucket* of *tokens* that refills over time, and each start sp
 is in *debt* if its jobs have spent more tokens than the rate has provided.
 
 Under a *kept* limit, a job keeps its slot from its first start until it has finished, even while it
-waits. Such a job is a *holder*. An *outage* is a series of holds that jobs have requested with
+waits. Such a job is a *keeper*. An *outage* is a series of holds that jobs have requested with
 ``outage=True``. After each of them, the key is *reopening*: for a minute (``SLOW_START``), its jobs
 run one at a time.
 """
@@ -34,9 +34,9 @@ from backwave_django.core.limits.keys import (
     LimitOrigin,
     LimitSpec,
     LimitTable,
-    escape_key,
     is_pattern,
     job_limit_keys,
+    joined_key_fragment,
     parse_queue_key,
     queue_key,
     resolve_limit,
@@ -50,7 +50,7 @@ from backwave_django.models import Bucket, Job, Lease, Limit, Queue
 from backwave_django.models.queue import Hold
 from backwave_django.monitor.database import statement_timeout
 from backwave_django.monitor.formats import format_instant, format_number
-from backwave_django.monitor.holders import list_keys_with_holders
+from backwave_django.monitor.keepers import list_keys_with_keepers
 from backwave_django.monitor.waiting_keys import find_waiting_keys
 from backwave_django.store import default_store
 from backwave_django.store.claim.capacity import LimitUsage
@@ -92,7 +92,7 @@ class LimitView(NamedTuple):
 
     @property
     def are_all_slots_kept(self) -> bool:
-        """Whether holders leave a new job no slot. A limit of 0 without holders does not count."""
+        """Whether keepers leave a new job no slot. A limit of 0 without keepers does not count."""
         return bool(self.kept) and self.number is not None and (self.kept or 0) >= self.number
 
     @property
@@ -135,7 +135,7 @@ class LimitView(NamedTuple):
 def read_limit_views(keys: Sequence[str], *, clock: datetime) -> dict[str, LimitView]:
     """Return the limit of each of ``keys``. ``clock`` is the database's time."""
     declared = declared_limits().limits
-    # A kept limit counts its holders under a second key, as if they were that key's running jobs.
+    # A kept limit counts its keepers under a second key, as if they were that key's running jobs.
     slot_keys = [slot_key(key) for key in keys if declared.is_kept(key)]
     usage = LimitUsage(default_store(), [*keys, *slot_keys])
     reserved = usage.list_reserved_keys(now=clock)
@@ -172,7 +172,7 @@ def has_limit_key_condition(key: str) -> Q:
     """Return the condition for jobs or leases that have a limit key, alone or among several."""
     # Several keys are stored as one string, with a | on both sides of each. Unlike ``contains``,
     # StrIndex tells capital letters from small ones on SQLite.
-    contains_key = GreaterThan(StrIndex("limit_key", Value(f"|{escape_key(key)}|")), 0)
+    contains_key = GreaterThan(StrIndex("limit_key", Value(joined_key_fragment(key))), 0)
     return Q(limit_key=key) | (_HAS_MULTIPLE_LIMIT_KEYS & Q(contains_key))
 
 
@@ -191,7 +191,7 @@ def list_known_limits(prefix: str = "", *, clock: datetime) -> Sequence[LimitVie
     """Return every limit whose queue, key or pattern starts with ``prefix``, at most 200.
 
     Held keys come first, then queues, patterns and other keys. A key is listed if it has a limit of
-    its own, or if it falls under a pattern and has running jobs or holders, or lets no job start.
+    its own, or if it falls under a pattern and has running jobs or keepers, or lets no job start.
     """
     keys = {
         *_list_declared_keys(prefix),
@@ -200,7 +200,7 @@ def list_known_limits(prefix: str = "", *, clock: datetime) -> Sequence[LimitVie
         *_list_held_keys(prefix, clock=clock),
     }
     if declared_limits().limits.kept:
-        keys.update(list_keys_with_holders(prefix, limit=MAX_SHOWN))
+        keys.update(list_keys_with_keepers(prefix, limit=MAX_SHOWN))
     # Only its view tells whether a key's rate is used up, so read those of all that may be.
     candidates = keys.union(_list_keys_with_used_tokens(prefix, clock=clock))
     # The view of the prefix itself shows whether a shorter pattern stops its keys.

@@ -1,6 +1,6 @@
 """The current state of workflows: their status, their jobs, and the graph of these jobs.
 
-A workflow that was cancelled or restarted has a *mark*, which keeps requeues from running its jobs.
+A workflow that was cancelled or restarted has a *seal*, which keeps requeues from running its jobs.
 The parts of a ``ctx.gather`` form a workflow too, and the job that waits for them is its
 *gatherer*.
 """
@@ -27,14 +27,14 @@ from backwave_django.core.lifecycle.states import (
     Cause,
     JobState,
 )
-from backwave_django.core.lifecycle.workflow_marks import WorkflowMark
+from backwave_django.core.lifecycle.workflow_seals import WorkflowSeal
 from backwave_django.core.lifecycle.workflows import FAILED_STATES, WorkflowStatus
 from backwave_django.jobs.masking.text import mask_text
 from backwave_django.jobs.records import WorkflowRecord
 from backwave_django.models import Dependency, Job, OperatorAction, Workflow
 from backwave_django.monitor.error_texts import ErrorText, mask_error_texts
 from backwave_django.monitor.gathered_workflows import (
-    find_mark_above,
+    find_seal_above,
     gathering_job_id_subquery,
     load_gatherers,
 )
@@ -173,7 +173,7 @@ class WorkflowDetail(NamedTuple):
 
     ``stranded`` is true if a job was cancelled because of a parent that has been requeued since.
     ``unfinished_parts`` are read only for a workflow that was cancelled. If the jobs are parts,
-    ``gatherer`` has gathered them, and ``mark_above`` says whether its workflow was stopped.
+    ``gatherer`` has gathered them, and ``seal_above`` says whether its workflow was stopped.
     """
 
     record: WorkflowRecord
@@ -184,7 +184,7 @@ class WorkflowDetail(NamedTuple):
     #: Whether a job was cancelled because of a parent, whose requeue would bring it back.
     has_cancelled_dependents: bool = False
     gatherer: Job | None = None
-    mark_above: WorkflowMark | None = None
+    seal_above: WorkflowSeal | None = None
 
     @property
     def is_unfinished(self) -> bool:
@@ -192,12 +192,12 @@ class WorkflowDetail(NamedTuple):
         return not self.record.counts.keys() <= TERMINAL_JOB_STATES
 
     @property
-    def mark(self) -> WorkflowMark | None:
-        """The mark of a cancellation or a restart, if the workflow has one."""
+    def seal(self) -> WorkflowSeal | None:
+        """The seal of a cancellation or a restart, if the workflow has one."""
         record = self.record
         if record.cancelled_at is None and record.restarted_as is None:
             return None
-        return WorkflowMark(record.id, record.restarted_as)
+        return WorkflowSeal(record.id, record.restarted_as)
 
     @property
     def is_being_cancelled(self) -> bool:
@@ -244,7 +244,7 @@ def read_workflow_detail(workflow_id: UUID) -> WorkflowDetail | None:
         unfinished_parts=_find_unfinished_parts(workflow_id) if record.cancelled_at else (),
         has_cancelled_dependents=has_cancelled_dependents,
         gatherer=gatherer,
-        mark_above=find_mark_above(gatherer),
+        seal_above=find_seal_above(gatherer),
     )
 
 

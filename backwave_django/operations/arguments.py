@@ -127,11 +127,11 @@ def filter_current_tenant_jobs(job_ids: Iterable[UUID]) -> list[UUID]:
     return [job_id for job_id in ids if job_id not in foreign]
 
 
-def iter_batches(job_ids: Iterable[UUID]) -> Iterator[Sequence[UUID]]:
-    """Yield the IDs in batches that fit into one statement."""
+def iter_slices(job_ids: Iterable[UUID]) -> Iterator[Sequence[UUID]]:
+    """Yield the IDs in slices that fit into one statement."""
     remaining = iter(job_ids)
-    while batch := tuple(islice(remaining, bounds.MAX_BATCH)):
-        yield batch
+    while id_slice := tuple(islice(remaining, bounds.MAX_BATCH)):
+        yield id_slice
 
 
 def find_started_at_most_once(job_ids: Iterable[UUID]) -> set[UUID]:
@@ -139,21 +139,21 @@ def find_started_at_most_once(job_ids: Iterable[UUID]) -> set[UUID]:
     jobs = monitor.started_at_most_once_jobs().exclude(state=JobState.SUCCEEDED.value)
     return {
         job_id
-        for batch in iter_batches(job_ids)
-        for job_id in jobs.filter(pk__in=batch).values_list("pk", flat=True)
+        for id_slice in iter_slices(job_ids)
+        for job_id in jobs.filter(pk__in=id_slice).values_list("pk", flat=True)
     }
 
 
 def put_lines_in_order(job_ids: Iterable[UUID]) -> Iterator[UUID]:
     """Yield the jobs, with those that belong to lines at the end, the oldest first.
 
-    A requeued job joins the end of its line, so this keeps the order of a line across batches.
+    A requeued job joins the end of its line, so this keeps the order of a line across slices.
     """
     jobs = Job.objects.using(get_config().database).filter(if_duplicate=IfDuplicate.WAIT.value)
     in_line: set[UUID] = set()
-    for batch in iter_batches(job_ids):
-        in_line.update(jobs.filter(pk__in=batch).values_list("pk", flat=True))
-        yield from (job_id for job_id in batch if job_id not in in_line)
+    for id_slice in iter_slices(job_ids):
+        in_line.update(jobs.filter(pk__in=id_slice).values_list("pk", flat=True))
+        yield from (job_id for job_id in id_slice if job_id not in in_line)
     yield from sorted(in_line)
 
 

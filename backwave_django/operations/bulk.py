@@ -1,7 +1,7 @@
-"""Applies an operator action to any number of jobs, in batches. Start with ``on_jobs``.
+"""Applies an operator action to any number of jobs, in slices. Start with ``on_jobs``.
 
-A *batch action* takes a batch of job IDs, and returns a result, or *answer*, for each. The store
-provides the basic ones, and ``_build_batch_action`` wraps them in further steps. A *rerun* enqueues
+A *slice action* takes a slice of job IDs, and returns a result, or *answer*, for each. The store
+provides the basic ones, and ``_build_slice_action`` wraps them in further steps. A *rerun* enqueues
 a succeeded job again as a new job.
 """
 
@@ -23,7 +23,7 @@ from backwave_django.operations.arguments import (
     OTHER_TENANT_WARNING,
     STATES,
     filter_current_tenant_jobs,
-    iter_batches,
+    iter_slices,
     run_in_write_transaction,
     to_actor,
     to_time,
@@ -40,14 +40,14 @@ from backwave_django.operations.requeues import (
 from backwave_django.store import default_store
 from backwave_django.store.pooled import releases_pooled_connection
 lazy from backwave_django.operations import cancellations
-lazy from backwave_django.operations.batches import BatchAction, BulkAction, SideEffects
 lazy from backwave_django.operations.closed_owners import (
     STARTING_ACTIONS,
     skip_jobs_of_closed_owners,
 )
 lazy from backwave_django.operations.gatherers import RequeueWithGatherers
-lazy from backwave_django.operations.parts import ActionWithParts, group_parts
+lazy from backwave_django.operations.parts import ACTIONS_WITH_PARTS, find_parts_by_root
 lazy from backwave_django.operations.reruns import plan_rerun
+lazy from backwave_django.operations.slices import BulkAction, SideEffects, SliceAction
 
 logger = SafeLogger("backwave.job")
 
@@ -71,7 +71,7 @@ def target_states(action: str, asked: JobState | None) -> frozenset[JobState]:
 def find_parts(job_ids: Iterable[UUID], *, action: str = "cancel") -> list[UUID]:
     """Find the ``ctx.gather`` jobs, at any depth, that ``with_parts`` would add to an action."""
     selected = set(job_ids)
-    parts = {part.id for group in group_parts(action, selected).values() for part in group}
+    parts = {part.id for found in find_parts_by_root(action, selected).values() for part in found}
     return sorted(parts - selected)
 
 
@@ -82,17 +82,17 @@ def reject_other_tenant_job(job_id: UUID) -> ActionAnswer:
 
 
 def _apply_to_current_tenant_jobs(
-    apply_action: BatchAction, batch: Sequence[UUID], **options: Any
+    apply_action: SliceAction, job_ids: Sequence[UUID], **options: Any
 ) -> tuple[ActionAnswer, ...]:
-    """Apply an action to the current tenant's jobs in a batch.
+    """Apply an action to the current tenant's jobs in a slice.
 
     The result for all other jobs is ``gone``.
     """
     answers = {
         answer.job_id: answer
-        for answer in apply_action(filter_current_tenant_jobs(batch), **options)
+        for answer in apply_action(filter_current_tenant_jobs(job_ids), **options)
     }
-    return tuple(answers.get(job_id) or reject_other_tenant_job(job_id) for job_id in batch)
+    return tuple(answers.get(job_id) or reject_other_tenant_job(job_id) for job_id in job_ids)
 
 
 @releases_pooled_connection
@@ -111,9 +111,9 @@ def on_jobs(
     """Act on any number of jobs, and yield a result for each. Raises ``InvalidOption``.
 
     ``action`` is ``cancel``, ``requeue``, ``rerun``, ``run_now``, ``move`` (with a ``queue`` or a
-    ``priority``, high first) or ``delete``. Each batch of up to 500 jobs is one transaction. It is
-    read from ``job_ids`` and run only when its first result is needed. An action on several jobs
-    has a summary entry in the audit log, which counts the results and keeps the conditions
+    ``priority``, high first) or ``delete``. Up to 500 jobs are changed in one transaction. They are
+    read from ``job_ids`` and changed only when their first result is needed. An action on several
+    jobs has a summary entry in the audit log, which counts the results and keeps the conditions
     ``chosen``.
     """
     actor = to_actor(actor, reason)
@@ -125,47 +125,47 @@ def on_jobs(
     part_options = {name: options[name] for name in options.keys() & {"queue", "priority"}}
     if action == "requeue":
         part_options["repeat_succeeded"] = bool(options.get("repeat_succeeded"))
-        # Parts form a workflow, and a cancelled workflow has a *mark* that makes requeues skip its
-        # jobs. The job that gathered these parts runs again, so lift that mark.
-        part_options["lifts_marks"] = True
+        # Parts form a workflow, and a cancelled workflow has a *seal* that makes requeues skip its
+        # jobs. The job that gathered these parts runs again, so lift that seal.
+        part_options["lifts_seals"] = True
 
     def act_on_parts(name: str, ids: Sequence[UUID], **changes: Any) -> Iterator[ActionAnswer]:
         part_effects = SideEffects()
-        apply_action = _build_batch_action(name, part_effects)
-        return _run_in_batches(
+        apply_action = _build_slice_action(name, part_effects)
+        return _run_in_slices(
             name, apply_action, part_effects, ids, actor=actor, now=now, **part_options | changes
         )
 
     side_effects = SideEffects()
-    apply_action = _build_batch_action(action, side_effects)
-    if action != "rerun":  # A rerun gathers its own parts.
-        apply_action = ActionWithParts(
+    apply_action = _build_slice_action(action, side_effects)
+    if action_class := ACTIONS_WITH_PARTS.get(action):
+        apply_action = action_class(
             action, apply_action, act_on_parts, with_parts, side_effects.parts
         )
     if action == "requeue":
         # A *gatherer* waits for its parts, and may have failed with them. Gatherers are requeued
-        # with the options of parts, but the marks of their own workflows still apply.
-        requeue_gatherers = partial(act_on_parts, "requeue", lifts_marks=False)
+        # with the options of parts, but the seals of their own workflows still apply.
+        requeue_gatherers = partial(act_on_parts, "requeue", lifts_seals=False)
         apply_action = RequeueWithGatherers(
             apply_action, requeue_gatherers, with_gatherers, side_effects.parts
         )
     if action == "requeue" and (with_parts or with_gatherers or repeats_steps(options)):
         # The job must not start before its parts and events are as the caller wants them.
         apply_action = partial(run_in_write_transaction, apply_action)
-    for answer in _run_in_batches(
+    for answer in _run_in_slices(
         action, apply_action, side_effects, job_ids, actor=actor, now=now, chosen=chosen, **options
     ):
         warn_code_of_leftovers(answer, subject=f"job {answer.job_id}", actor=actor)
         yield answer
 
 
-def _build_batch_action(action: str, side_effects: SideEffects) -> BatchAction:
+def _build_slice_action(action: str, side_effects: SideEffects) -> SliceAction:
     """Return the store's method for ``action``, wrapped in the steps that go with that action.
 
     Each wrapper takes the function that it wraps as its first argument, so the wrapper that is
     added last runs first. A wrapper keeps the options that it names, and passes on the rest.
     """
-    apply_action: BatchAction = getattr(default_store(), action)
+    apply_action: SliceAction = getattr(default_store(), action)
     if action in STARTING_ACTIONS:
         apply_action = partial(skip_jobs_of_closed_owners, action, apply_action)
     apply_action = partial(_apply_to_current_tenant_jobs, apply_action)
@@ -180,18 +180,18 @@ def _build_batch_action(action: str, side_effects: SideEffects) -> BatchAction:
 
 
 def _rerun_and_warn(
-    apply_action: BatchAction, batch: Sequence[UUID], **options: Any
+    apply_action: SliceAction, job_ids: Sequence[UUID], **options: Any
 ) -> tuple[ActionAnswer, ...]:
-    """Rerun a batch of jobs. Code sees no confirmation, so its warnings are logged."""
+    """Rerun a slice of jobs. Code sees no confirmation, so its warnings are logged."""
     if options["actor"].source == "code":
-        for warning in plan_rerun(batch).warnings:
+        for warning in plan_rerun(job_ids).warnings:
             logger.warning("rerun: %s", warning)
-    return apply_action(batch, new_id=new_id, **options)
+    return apply_action(job_ids, new_id=new_id, **options)
 
 
-def _run_in_batches(
+def _run_in_slices(
     action: str,
-    apply_action: BatchAction,
+    apply_action: SliceAction,
     side_effects: SideEffects,
     job_ids: Iterable[UUID],
     *,
@@ -200,7 +200,7 @@ def _run_in_batches(
     chosen: Mapping[str, str] | None = None,
     **options: Any,
 ) -> Iterator[ActionAnswer]:
-    """Yield the results of ``apply_action``, batch by batch, and keep the audit log's summary."""
+    """Yield the results of ``apply_action``, slice by slice, and keep the audit log's summary."""
     repeat_succeeded = None
     if action == "requeue":
         repeat_succeeded = options.pop("repeat_succeeded", None)
@@ -213,18 +213,18 @@ def _run_in_batches(
         actor=actor,
         now=now,
     )
-    for batch in iter_batches(job_ids):
-        if bulk.summary is None and chosen is None and len(batch) == 1:
+    for id_slice in iter_slices(job_ids):
+        if bulk.summary is None and chosen is None and len(id_slice) == 1:
             # A single job that was chosen by its ID needs no summary in the audit log.
             if action == "requeue":
-                options |= _options_for_single_requeue(batch, repeat_succeeded=repeat_succeeded)
-            yield from apply_action(batch, actor=actor, now=now, **options)
+                options |= _options_for_single_requeue(id_slice, repeat_succeeded=repeat_succeeded)
+            yield from apply_action(id_slice, actor=actor, now=now, **options)
         else:
-            yield from bulk.run_batch(batch, **options)
+            yield from bulk.run_slice(id_slice, **options)
 
 
 def _options_for_single_requeue(
-    batch: Sequence[UUID], *, repeat_succeeded: bool | None
+    job_ids: Sequence[UUID], *, repeat_succeeded: bool | None
 ) -> dict[str, Any]:
     """Return the options for the requeue of one job that was chosen by its ID.
 
@@ -233,7 +233,7 @@ def _options_for_single_requeue(
     """
     if repeat_succeeded is not None:  # ``may_repeat`` already has the caller's decision.
         return {"allows_outdated": repeat_succeeded is not False}
-    return {"allows_outdated": True, "may_repeat": batch}
+    return {"allows_outdated": True, "may_repeat": job_ids}
 
 
 def redact_conditions(chosen: Mapping[str, str], *, action: str) -> dict[str, str]:

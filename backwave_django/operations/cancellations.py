@@ -1,7 +1,7 @@
 """What a cancellation involves beyond the store's part: dependents and skipped steps.
 
 The ``cancel_...`` functions are the steps that ``bulk`` wraps around the store's cancellation of a
-batch.
+slice.
 """
 
 import json
@@ -22,13 +22,13 @@ from backwave_django.logs import SafeLogger
 from backwave_django.models import Checkpoint, Dependency
 from backwave_django.operations.arguments import (
     filter_current_tenant_jobs,
-    iter_batches,
+    iter_slices,
     run_in_write_transaction,
 )
 from backwave_django.store import default_store
 from backwave_django.store.operators.audit import audited_transaction
 from backwave_django.store.pooled import releases_pooled_connection
-lazy from backwave_django.operations.batches import BatchAction
+lazy from backwave_django.operations.slices import SliceAction
 
 logger = SafeLogger("backwave.job")
 
@@ -54,8 +54,8 @@ def count_affected_dependents(job_ids: Iterable[UUID]) -> tuple[int, int]:
     columns = edges.values_list("child_id", "settled", "kind", "child__state")
     released = {
         child
-        for batch in iter_batches(ending)
-        for child, is_settled, kind, state in columns.filter(parent_id__in=batch)
+        for id_slice in iter_slices(ending)
+        for child, is_settled, kind, state in columns.filter(parent_id__in=id_slice)
         if not is_settled and kind not in {"line", "gather"} and state == JobState.AWAITING
     }
     return len(cancelled), len(released - ending)
@@ -63,26 +63,26 @@ def count_affected_dependents(job_ids: Iterable[UUID]) -> tuple[int, int]:
 
 def _find_waiting_dependents(job_ids: Sequence[UUID]) -> set[UUID]:
     found = set[UUID]()
-    for batch in iter_batches(job_ids):
-        found.update(*default_store().find_waiting_dependents(batch).values())
+    for id_slice in iter_slices(job_ids):
+        found.update(*default_store().find_waiting_dependents(id_slice).values())
     return found.difference(job_ids)
 
 
 def cancel_and_report_dependents(
-    apply_action: BatchAction, batch: Sequence[UUID], *, actor: Actor, now: datetime
+    apply_action: SliceAction, job_ids: Sequence[UUID], *, actor: Actor, now: datetime
 ) -> tuple[ActionAnswer, ...]:
-    """Cancel a batch of jobs, and name their dependents in the results and in the audit log.
+    """Cancel a slice of jobs, and name their dependents in the results and in the audit log.
 
     The dependents are read first, because a sweep cancels those that are too many for one call.
     """
-    waiting = default_store().find_waiting_dependents(batch)
+    waiting = default_store().find_waiting_dependents(job_ids)
     if not waiting:
-        return apply_action(batch, actor=actor, now=now)
+        return apply_action(job_ids, actor=actor, now=now)
 
     def cancel() -> tuple[ActionAnswer, ...]:
         answers = tuple(
             _add_dependents(answer, waiting.get(answer.job_id, ()))
-            for answer in apply_action(batch, actor=actor, now=now)
+            for answer in apply_action(job_ids, actor=actor, now=now)
         )
         with audited_transaction(default_store(), actor, now) as audit:
             for answer in answers:
@@ -110,15 +110,15 @@ def _add_dependents(answer: ActionAnswer, job_ids: Iterable[UUID]) -> ActionAnsw
 
 
 def cancel_and_log_skipped_steps(
-    apply_action: BatchAction, batch: Sequence[UUID], **options: Any
+    apply_action: SliceAction, job_ids: Sequence[UUID], **options: Any
 ) -> tuple[ActionAnswer, ...]:
-    """Cancel a batch of jobs, and log the steps that waiting jobs will skip.
+    """Cancel a slice of jobs, and log the steps that waiting jobs will skip.
 
     When a job begins a wait, it saves the names of the remembered calls that the wait has kept from
     running, as in a ``finally`` block. If it is cancelled during the wait, they never run. For
     running jobs, the pumps log this.
     """
-    answers = apply_action(batch, **options)
+    answers = apply_action(job_ids, **options)
     cancelled_ids = [answer.job_id for answer in answers if answer.result is ActionResult.DONE]
     rows = Checkpoint.objects.using(get_config().database).filter(
         job_id__in=cancelled_ids, name=SKIPPED_STEPS_CHECKPOINT

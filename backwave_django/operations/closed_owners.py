@@ -18,8 +18,8 @@ from backwave_django.core.lifecycle.states import JobState
 from backwave_django.models import Job
 from backwave_django.models.owner import ClosedOwner
 from backwave_django.monitor.jobs.filters import has_rows_condition
-from backwave_django.operations.arguments import STATES, create_audit_log_entry, iter_batches
-from backwave_django.operations.batches import BatchAction
+from backwave_django.operations.arguments import STATES, create_audit_log_entry, iter_slices
+from backwave_django.operations.slices import SliceAction
 
 #: The actions on jobs that lead to a start.
 STARTING_ACTIONS: Final = frozenset({"requeue", "rerun", "run_now"})
@@ -37,18 +37,18 @@ def find_jobs_of_closed_owners(
     # The state is compared in Python, so that no planner reads the index of a whole state.
     return {
         job_id: JobState(state)
-        for batch in iter_batches(job_ids)
-        for job_id, state in jobs.filter(pk__in=batch).values_list("pk", "state")
+        for id_slice in iter_slices(job_ids)
+        for job_id, state in jobs.filter(pk__in=id_slice).values_list("pk", "state")
         if action is None or state in STATES[action]
     }
 
 
 def skip_jobs_of_closed_owners(
-    action: str, apply_action: BatchAction, batch: Sequence[UUID], **options: Any
+    action: str, apply_action: SliceAction, job_ids: Sequence[UUID], **options: Any
 ) -> tuple[ActionAnswer, ...]:
-    """Apply an action to a batch of jobs, and refuse it for those of closed owners."""
-    closed = find_jobs_of_closed_owners(batch, action=action)
-    others = [job_id for job_id in batch if job_id not in closed]
+    """Apply an action to a slice of jobs, and refuse it for those of closed owners."""
+    closed = find_jobs_of_closed_owners(job_ids, action=action)
+    others = [job_id for job_id in job_ids if job_id not in closed]
     answers = {answer.job_id: answer for answer in apply_action(others, **options)}
     actor = options["actor"]
     refused = ActionResult.REFUSED
@@ -58,4 +58,4 @@ def skip_jobs_of_closed_owners(
         answers[job_id] = ActionAnswer(
             job_id=job_id, result=refused, state=state, detail=OWNER_CLOSED
         )
-    return tuple(answers[job_id] for job_id in batch)
+    return tuple(answers[job_id] for job_id in job_ids)

@@ -14,7 +14,7 @@ from backwave_django.core.actions import ActionAnswer, ActionResult
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.logs import warn_of_mistake
 from backwave_django.models import Job
-from backwave_django.operations.arguments import iter_batches
+from backwave_django.operations.arguments import iter_slices
 
 #: Jobs that could start are locked first, and leases last, because heartbeats need those.
 _CANCEL_ORDER: Final = (JobState.SCHEDULED, JobState.AWAITING, JobState.LEASED)
@@ -33,18 +33,18 @@ def cancel_unfinished(
     """Cancel those jobs that are unfinished, in the caller's transaction. Return their results."""
     jobs = Job.objects.using(get_config().database)
     rows = jobs.values_list("pk", "state")
-    states = dict(row for batch in iter_batches(job_ids) for row in rows.filter(pk__in=batch))
+    states = dict(row for id_slice in iter_slices(job_ids) for row in rows.filter(pk__in=id_slice))
     unfinished = [job for state in _CANCEL_ORDER for job in sorted(states) if states[job] == state]
     # While the first jobs are being cancelled, a pump could claim the later ones. So lock all the
     # scheduled jobs first, which is much quicker than cancelling them.
     lockable = jobs.select_for_update().exclude(state=JobState.LEASED.value).order_by("pk")
-    for batch in iter_batches(job for job in unfinished if states[job] == JobState.SCHEDULED):
+    for id_slice in iter_slices(job for job in unfinished if states[job] == JobState.SCHEDULED):
         # This query only takes the locks.
-        list(lockable.filter(pk__in=batch).values_list("pk"))
+        list(lockable.filter(pk__in=id_slice).values_list("pk"))
     answers = [_omit_dependents(answer, job_ids) for answer in cancel(unfinished)]
     dependents = (dependent.job_id for answer in answers for dependent in answer.dependents)
-    for batch in iter_batches(dependents):
-        for wire_name, job_id in jobs.filter(pk__in=batch).values_list("wire_name", "pk"):
+    for id_slice in iter_slices(dependents):
+        for wire_name, job_id in jobs.filter(pk__in=id_slice).values_list("wire_name", "pk"):
             warn_of_mistake(_DEPENDENT_WARNING, wire_name, job_id)
     return {answer.job_id: answer for answer in answers}
 

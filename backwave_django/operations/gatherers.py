@@ -14,25 +14,25 @@ from msgspec import Struct
 
 from backwave_django.core.actions import ActionAnswer
 from backwave_django.monitor.jobs.gatherers import find_direct_gatherers, find_gatherers
-from backwave_django.operations.batches import BatchAction
-from backwave_django.operations.parts import group_parts
+from backwave_django.operations.parts import find_parts_by_root
+from backwave_django.operations.slices import SliceAction
 
 
 class RequeueWithGatherers(Struct):
-    """A requeue of batches of jobs, which includes their gatherers if ``with_gatherers`` is set.
+    """A requeue of slices of jobs, which includes their gatherers if ``with_gatherers`` is set.
 
     ``apply_action`` requeues the selected jobs, and ``requeue`` their gatherers.
     """
 
-    apply_action: BatchAction
+    apply_action: SliceAction
     requeue: Callable[[Sequence[UUID]], Iterable[ActionAnswer]]
     with_gatherers: bool
     #: The results for the jobs that were changed along with others. They may be selected too.
     changed: dict[UUID, ActionAnswer]
 
-    def __call__(self, batch: Sequence[UUID], **options: Any) -> tuple[ActionAnswer, ...]:
-        """Requeue a batch, and return a result for each of its jobs."""
-        answers = self.apply_action(batch, **options)
+    def __call__(self, job_ids: Sequence[UUID], **options: Any) -> tuple[ActionAnswer, ...]:
+        """Requeue a slice, and return a result for each of its jobs."""
+        answers = self.apply_action(job_ids, **options)
         requeued = [answer.job_id for answer in answers if answer.result.changed]
         gatherers = find_gatherers(requeued)
         if not gatherers:
@@ -57,8 +57,8 @@ class RequeueWithGatherers(Struct):
         results: dict[UUID, ActionAnswer] = {}
         while gatherers := find_direct_gatherers(parts).keys() - results.keys():
             # A gatherer that still has a failed part would die again at once, so it is skipped. It
-            # gets another chance if a later batch requeues that part.
-            with_failed_parts = group_parts("requeue", gatherers)
+            # gets another chance if a later slice requeues that part.
+            with_failed_parts = find_parts_by_root("requeue", gatherers)
             answers = list(self.requeue(sorted(gatherers - with_failed_parts.keys())))
             results |= {answer.job_id: answer for answer in answers}
             changed = {answer.job_id: answer for answer in answers if answer.result.changed}

@@ -7,9 +7,9 @@ unique key has taken its place.
 """
 
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
-from typing import Any, Final
+from typing import Any, Final, NamedTuple, override
 from uuid import UUID
 
 from django.db import transaction
@@ -30,10 +30,10 @@ from backwave_django.operations.arguments import (
     STATES,
     create_audit_log_entry,
     filter_current_tenant_jobs,
-    iter_batches,
+    iter_slices,
     run_in_write_transaction,
 )
-from backwave_django.operations.batches import BatchAction
+from backwave_django.operations.slices import SliceAction
 from backwave_django.store import default_store
 lazy from backwave_django.store.parts import Part
 
@@ -41,16 +41,31 @@ _PARTS_REMAIN: Final = "some of its parts are still running, or unfinished jobs 
 _SUPERSEDED: Final = "it is a part of a superseded job"
 
 
-def group_parts(action: str, job_ids: Iterable[UUID]) -> dict[UUID, list[Part]]:
+class _PartFilter(NamedTuple):
+    """The parts that an action applies to: those in ``states``, and perhaps only current ones."""
+
+    states: frozenset[JobState]
+    is_current_only: bool = False
+
+
+_PART_FILTERS: Final = {action: _PartFilter(states) for action, states in STATES.items()} | {
+    "requeue": _PartFilter(STATES["requeue"], is_current_only=True),
+    "delete": _PartFilter(frozenset(JobState)),  # A deletion cancels unfinished parts first.
+}
+
+
+def find_parts_by_root(action: str, job_ids: Iterable[UUID]) -> dict[UUID, list[Part]]:
     """Return the parts that ``action`` applies to, at any depth, for each job that has any."""
-    grouped: dict[UUID, list[Part]] = {}
-    for batch in iter_batches(job_ids):
-        parts = default_store().find_parts(filter_current_tenant_jobs(batch))
-        for part in _select_current_parts(parts) if action == "requeue" else parts:
-            # A deletion cancels unfinished parts first.
-            if action == "delete" or part.state in STATES[action]:
-                grouped.setdefault(part.root, []).append(part)
-    return grouped
+    part_filter = _PART_FILTERS[action]
+    by_root: dict[UUID, list[Part]] = {}
+    for id_slice in iter_slices(job_ids):
+        parts = default_store().find_parts(filter_current_tenant_jobs(id_slice))
+        if part_filter.is_current_only:
+            parts = _select_current_parts(parts)
+        for part in parts:
+            if part.state in part_filter.states:
+                by_root.setdefault(part.root, []).append(part)
+    return by_root
 
 
 def find_current_parts(job_ids: Sequence[UUID]) -> list[Part]:
@@ -92,44 +107,39 @@ def warn_of_old_parts(answers: Sequence[ActionAnswer]) -> tuple[ActionAnswer, ..
 
 
 class ActionWithParts(Struct):
-    """One action on batches of jobs, which includes their parts if ``with_parts`` is set.
+    """One action on slices of jobs, which includes their parts if ``with_parts`` is set.
 
-    ``apply_action`` acts on a batch. ``act_on_parts`` takes the name of an action and any number
+    ``apply_action`` acts on a slice. ``act_on_parts`` takes the name of an action and any number
     of IDs.
     """
 
     action: str
-    apply_action: BatchAction
+    apply_action: SliceAction
     act_on_parts: Callable[[str, Sequence[UUID]], Iterable[ActionAnswer]]
     with_parts: bool
     #: The results for the jobs that were changed as parts. The operator may have selected such a
     #: job too. It then gets this result, and is not acted on a second time.
     changed: dict[UUID, ActionAnswer]
 
-    def __call__(self, batch: Sequence[UUID], **options: Any) -> tuple[ActionAnswer, ...]:
-        """Act on a batch, and return a result for each of its jobs."""
-        pending = [job_id for job_id in batch if job_id not in self.changed]
-        act = self._delete if self.action == "delete" else self._change
-        # In a bulk action, the actor's ``part_of`` is the ID of the summary in the audit log.
-        is_bulk_requeue = self.action == "requeue" and options["actor"].part_of
-        refused = _refuse_superseded_parts(pending) if is_bulk_requeue else {}
-        pending = [job_id for job_id in pending if job_id not in refused]
-        answers = {answer.job_id: answer for answer in act(pending, **options)}
-        return tuple(
-            answers.get(job_id) or self.changed.get(job_id) or refused[job_id] for job_id in batch
-        )
+    def __call__(self, job_ids: Sequence[UUID], **options: Any) -> tuple[ActionAnswer, ...]:
+        """Act on a slice, and return a result for each of its jobs."""
+        pending = [job_id for job_id in job_ids if job_id not in self.changed]
+        answers = {answer.job_id: answer for answer in self._act(pending, **options)}
+        return tuple(answers.get(job_id) or self.changed[job_id] for job_id in job_ids)
 
-    def _change(self, batch: Sequence[UUID], **options: Any) -> list[ActionAnswer]:
+    def _choose_roots(self, answers: Iterable[ActionAnswer]) -> list[UUID]:
+        """Return the jobs whose parts are included.
+
+        Even a job that this action has not changed is among them, so that an operator can repeat
+        the action with ``with_parts``.
+        """
+        return [answer.job_id for answer in answers]
+
+    def _act(self, job_ids: Sequence[UUID], **options: Any) -> list[ActionAnswer]:
         """Act on the jobs, and then on their parts, or else list those in ``parts_left``."""
-        answers = self.apply_action(batch, **options)
-        # Include the parts even of a job that this action has not changed, so that an operator can
-        # repeat it with ``with_parts``. But do not requeue the parts of a job that stays ended.
-        roots = [
-            answer.job_id
-            for answer in answers
-            if self.action != "requeue" or answer.state not in TERMINAL_JOB_STATES
-        ]
-        parts = _to_ids(group_parts(self.action, roots), besides=set(batch))
+        answers = self.apply_action(job_ids, **options)
+        roots = self._choose_roots(answers)
+        parts = _to_ids(find_parts_by_root(self.action, roots), besides=set(job_ids))
         if not self.with_parts:
             return [replace(answer, parts_left=parts.get(answer.job_id, ())) for answer in answers]
         all_ids = [part for ids in parts.values() for part in ids]
@@ -140,20 +150,47 @@ class ActionWithParts(Struct):
             for answer in answers
         ]
 
-    def _delete(self, batch: Sequence[UUID], **options: Any) -> list[ActionAnswer]:
+
+class _RequeueWithParts(ActionWithParts):
+    """A requeue, which starts no part whose result is no longer wanted."""
+
+    @override
+    def __call__(self, job_ids: Sequence[UUID], **options: Any) -> tuple[ActionAnswer, ...]:
+        refused = {}
+        # In a bulk action, the actor's ``part_of`` is the ID of the summary in the audit log.
+        if options["actor"].part_of:
+            refused = _refuse_superseded_parts([job for job in job_ids if job not in self.changed])
+        allowed = [job_id for job_id in job_ids if job_id not in refused]
+        answers = dict(zip(allowed, super().__call__(allowed, **options), strict=True))
+        # A refused job may since have been requeued as a part of another.
+        return tuple(
+            answers.get(job_id) or self.changed.get(job_id) or refused[job_id] for job_id in job_ids
+        )
+
+    @override
+    def _choose_roots(self, answers: Iterable[ActionAnswer]) -> list[UUID]:
+        """Leave out the jobs that stay ended."""
+        return [answer.job_id for answer in answers if answer.state not in TERMINAL_JOB_STATES]
+
+
+class _DeleteWithParts(ActionWithParts):
+    """A deletion, which removes a job and all its parts together."""
+
+    @override
+    def _act(self, job_ids: Sequence[UUID], **options: Any) -> list[ActionAnswer]:
         """Delete the jobs with their parts, or else list those in ``parts_left``."""
         # Find the parts first, because deleting a job also deletes its links to them.
-        grouped = group_parts("delete", batch)
+        by_root = find_parts_by_root("delete", job_ids)
         if not self.with_parts:
-            answers = self.apply_action(batch, **options)
+            answers = self.apply_action(job_ids, **options)
             deleted = {answer.job_id for answer in answers if answer.result.changed}
-            left = _to_ids({job: grouped[job] for job in deleted & grouped.keys()}, besides=deleted)
+            left = _to_ids({job: by_root[job] for job in deleted & by_root.keys()}, besides=deleted)
             return [replace(answer, parts_left=left.get(answer.job_id, ())) for answer in answers]
         # Each ended job that has parts is deleted in a transaction of its own. For all other jobs,
         # the plain action is enough.
         ended = (
             Job.objects.using(get_config().database)
-            .filter(pk__in=grouped)
+            .filter(pk__in=by_root)
             .exclude(terminal_at=None)
         )
         results = {}
@@ -161,7 +198,7 @@ class ActionWithParts(Struct):
             if job_id not in self.changed:
                 results[job_id] = self._delete_with_all_parts(job_id, **options)
         others = [
-            job_id for job_id in batch if job_id not in results and job_id not in self.changed
+            job_id for job_id in job_ids if job_id not in results and job_id not in self.changed
         ]
         return [*results.values(), *self.apply_action(others, **options)]
 
@@ -194,6 +231,16 @@ class ActionWithParts(Struct):
         return replace(answer, result=refused, state=state, parts=(), detail=_PARTS_REMAIN)
 
 
+#: The class that extends each action to parts. A rerun has none, because it gathers its own parts.
+ACTIONS_WITH_PARTS: Final[Mapping[str, type[ActionWithParts]]] = {
+    "cancel": ActionWithParts,
+    "run_now": ActionWithParts,
+    "move": ActionWithParts,
+    "requeue": _RequeueWithParts,
+    "delete": _DeleteWithParts,
+}
+
+
 def _are_all_gone(results: Iterable[ActionAnswer]) -> bool:
     """Return whether none of the jobs exists any longer, and so none has a state."""
     return all(result.state is None for result in results)
@@ -213,12 +260,12 @@ def _refuse_superseded_parts(job_ids: Sequence[UUID]) -> dict[UUID, ActionAnswer
 
 
 def _to_ids(
-    grouped: dict[UUID, list[Part]], *, besides: Collection[UUID]
+    by_root: dict[UUID, list[Part]], *, besides: Collection[UUID]
 ) -> dict[UUID, tuple[UUID, ...]]:
     """Return the IDs of each job's parts, without those in ``besides``."""
     return {
         job_id: tuple(part.id for part in parts if part.id not in besides)
-        for job_id, parts in grouped.items()
+        for job_id, parts in by_root.items()
     }
 
 
@@ -279,8 +326,8 @@ class PartsSummary(Struct):
         return sorted(
             {
                 flow
-                for batch in iter_batches(self.left)
-                for flow in jobs.filter(pk__in=batch)
+                for id_slice in iter_slices(self.left)
+                for flow in jobs.filter(pk__in=id_slice)
                 if flow
             }
         )

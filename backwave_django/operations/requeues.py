@@ -1,7 +1,7 @@
 """What a requeue involves beyond the store's part: repeated work, events and dependents.
 
 The queries let a confirmation say what a requeue would do. The ``requeue_...`` functions are the
-steps that ``bulk`` wraps around the store's requeue of a batch.
+steps that ``bulk`` wraps around the store's requeue of a slice.
 
 A failed job is *outdated* if a newer failed job has its unique key and newer arguments.
 """
@@ -34,13 +34,13 @@ from backwave_django.models import Job, Schedule
 from backwave_django.operations.arguments import (
     filter_current_tenant_jobs,
     find_started_at_most_once,
-    iter_batches,
+    iter_slices,
 )
 from backwave_django.store import default_store
 from backwave_django.store.pooled import releases_pooled_connection
-lazy from backwave_django.core.lifecycle.workflow_marks import WorkflowMark
-lazy from backwave_django.operations.batches import BatchAction
+lazy from backwave_django.core.lifecycle.workflow_seals import WorkflowSeal
 lazy from backwave_django.operations.parts import warn_of_old_parts
+lazy from backwave_django.operations.slices import SliceAction
 
 logger = SafeLogger("backwave.job")
 
@@ -62,8 +62,8 @@ def find_repeats(job_ids: Iterable[UUID]) -> set[UUID]:
     """
     return {
         job_id
-        for batch in iter_batches(job_ids)
-        for job_id in default_store().find_jobs_already_done(filter_current_tenant_jobs(batch))
+        for id_slice in iter_slices(job_ids)
+        for job_id in default_store().find_jobs_already_done(filter_current_tenant_jobs(id_slice))
     }
 
 
@@ -72,21 +72,21 @@ def find_outdated(job_ids: Iterable[UUID]) -> set[UUID]:
     """Return the jobs that are outdated, so that a bulk requeue would skip them."""
     return {
         job_id
-        for batch in iter_batches(job_ids)
-        for job_id in default_store().find_outdated_failures(filter_current_tenant_jobs(batch))
+        for id_slice in iter_slices(job_ids)
+        for job_id in default_store().find_outdated_failures(filter_current_tenant_jobs(id_slice))
     }
 
 
 @releases_pooled_connection
-def find_stopped_steps(job_ids: Iterable[UUID]) -> dict[UUID, WorkflowMark]:
+def find_stopped_steps(job_ids: Iterable[UUID]) -> dict[UUID, WorkflowSeal]:
     """Return the jobs that a requeue skips, because their workflows were cancelled or restarted.
 
-    Each maps to a ``WorkflowMark``, which says which of the two has happened.
+    Each maps to a ``WorkflowSeal``, which says which of the two has happened.
     """
-    marks: dict[UUID, WorkflowMark] = {}
-    for batch in iter_batches(job_ids):
-        marks |= default_store().read_marks_by_job(filter_current_tenant_jobs(batch))
-    return marks
+    seals: dict[UUID, WorkflowSeal] = {}
+    for id_slice in iter_slices(job_ids):
+        seals |= default_store().read_seals_by_job(filter_current_tenant_jobs(id_slice))
+    return seals
 
 
 @releases_pooled_connection
@@ -95,9 +95,9 @@ def find_overlaps(job_ids: Iterable[UUID]) -> set[UUID]:
     jobs = Job.objects.using(get_config().database).exclude(state=JobState.SUCCEEDED.value)
     no_overlap_schedules = Schedule.objects.filter(no_overlap=True).values("name")
     schedule_by_job: dict[UUID, str | None] = {}
-    for batch in iter_batches(job_ids):
+    for id_slice in iter_slices(job_ids):
         rows = jobs.filter(
-            pk__in=filter_current_tenant_jobs(batch), schedule__in=no_overlap_schedules
+            pk__in=filter_current_tenant_jobs(id_slice), schedule__in=no_overlap_schedules
         )
         schedule_by_job.update(rows.values_list("pk", "schedule"))
     unfinished_states = sorted(state.value for state in frozenset(JobState) - TERMINAL_JOB_STATES)
@@ -137,10 +137,10 @@ def validate_restart_point(options: Mapping[str, Any]) -> None:
 
 
 def requeue_and_check_steps(
-    apply_action: BatchAction, batch: Sequence[UUID], *, drop_events: bool = False, **options: Any
+    apply_action: SliceAction, job_ids: Sequence[UUID], *, drop_events: bool = False, **options: Any
 ) -> tuple[ActionAnswer, ...]:
-    """Requeue a batch of jobs, and deal with the events and parts of the steps that they repeat."""
-    answers = apply_action(batch, **options)
+    """Requeue a slice of jobs, and deal with the events and parts of the steps that they repeat."""
+    answers = apply_action(job_ids, **options)
     if not repeats_steps(options):
         return answers
     requeued = [answer.job_id for answer in answers if answer.result.changed]
@@ -173,16 +173,16 @@ def keep_or_drop_events(
 
 
 def requeue_and_warn(
-    apply_action: BatchAction,
-    batch: Sequence[UUID],
+    apply_action: SliceAction,
+    job_ids: Sequence[UUID],
     *,
     allows_outdated: bool = False,
     **options: Any,
 ) -> tuple[ActionAnswer, ...]:
-    """Requeue a batch of jobs, and put a warning in the ``detail`` of those that need one."""
-    outdated = find_outdated(batch)
-    started = find_started_at_most_once(batch)
-    answers = apply_action(batch, outdated=() if allows_outdated else outdated, **options)
+    """Requeue a slice of jobs, and put a warning in the ``detail`` of those that need one."""
+    outdated = find_outdated(job_ids)
+    started = find_started_at_most_once(job_ids)
+    answers = apply_action(job_ids, outdated=() if allows_outdated else outdated, **options)
     requeued_ids = {answer.job_id for answer in answers if answer.result.changed}
     ids_by_warning = {
         OUTDATED: requeued_ids & outdated,
@@ -198,17 +198,17 @@ def requeue_and_warn(
 
 
 def requeue_without_duplicates(
-    apply_action: BatchAction,
+    apply_action: SliceAction,
     requeued_dependents: dict[UUID, ActionAnswer],
-    batch: Sequence[UUID],
+    job_ids: Sequence[UUID],
     **options: Any,
 ) -> tuple[ActionAnswer, ...]:
-    """Requeue a batch of jobs, skipping those that are already requeued.
+    """Requeue a slice of jobs, skipping those that are already requeued.
 
-    ``requeued_dependents`` holds the results for jobs that earlier batches requeued as dependents.
+    ``requeued_dependents`` holds the results for jobs that earlier slices requeued as dependents.
     """
     answers = apply_action(
-        [job_id for job_id in batch if job_id not in requeued_dependents], **options
+        [job_id for job_id in job_ids if job_id not in requeued_dependents], **options
     )
     requeued_dependents |= {
         job_answer.job_id: job_answer
@@ -217,7 +217,7 @@ def requeue_without_duplicates(
     }
     _log_warnings_for_code((*answers, *dependents_of(answers)), actor=options["actor"])
     by_id = {answer.job_id: answer for answer in answers}
-    return tuple(by_id.get(job_id) or requeued_dependents[job_id] for job_id in batch)
+    return tuple(by_id.get(job_id) or requeued_dependents[job_id] for job_id in job_ids)
 
 
 def _log_warnings_for_code(answers: Iterable[ActionAnswer], *, actor: Actor) -> None:

@@ -16,8 +16,8 @@ from backwave_django.core.lifecycle.job import IfDuplicate
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.models import Dependency, Job, OperatorAction, Schedule
 from backwave_django.monitor.jobs.filters import has_rows_condition
-from backwave_django.operations.arguments import filter_current_tenant_jobs, iter_batches
-from backwave_django.operations.parts import group_parts
+from backwave_django.operations.arguments import filter_current_tenant_jobs, iter_slices
+from backwave_django.operations.parts import find_parts_by_root
 
 
 class RerunPlan(NamedTuple):
@@ -54,19 +54,19 @@ def plan_rerun(job_ids: Iterable[UUID]) -> RerunPlan:
     # The state is compared here, so that no planner reads the index of all succeeded jobs.
     jobs = [
         job
-        for batch in iter_batches(selected)
-        for job in columns.filter(pk__in=filter_current_tenant_jobs(batch))
+        for id_slice in iter_slices(selected)
+        for job in columns.filter(pk__in=filter_current_tenant_jobs(id_slice))
         if job.state == JobState.SUCCEEDED
     ]
     gatherers = [job.pk for job in jobs if job.has_parts]
-    parts = {part.id for group in group_parts("rerun", gatherers).values() for part in group}
+    parts = {part.id for found in find_parts_by_root("rerun", gatherers).values() for part in found}
     jobs = [job for job in jobs if job.pk not in parts]
     reruns = OperatorAction.objects.using(alias).filter(
         target_kind="job", action="rerun", result="done"
     )
     rerun_count = sum(
-        reruns.filter(target__in=[*map(str, batch)]).values("target").distinct().count()
-        for batch in iter_batches(job.pk for job in jobs)
+        reruns.filter(target__in=[*map(str, id_slice)]).values("target").distinct().count()
+        for id_slice in iter_slices(job.pk for job in jobs)
     )
     kept_parts = _find_deduplicated_parts([*parts, *gatherers])
     counts = {
@@ -105,8 +105,8 @@ def _find_deduplicated_parts(job_ids: Iterable[UUID]) -> set[UUID]:
     )
     return {
         part
-        for batch in iter_batches(job_ids)
-        for part, state in edges.filter(child_id__in=batch).values_list(
+        for id_slice in iter_slices(job_ids)
+        for part, state in edges.filter(child_id__in=id_slice).values_list(
             "parent_id", "parent__state"
         )
         if state == JobState.SUCCEEDED
@@ -139,6 +139,6 @@ def _find_children(job_ids: Iterable[UUID], *, kind: str | None) -> set[UUID]:
     edges = Dependency.objects.using(get_config().database).filter(kind=kind)
     return {
         child
-        for batch in iter_batches(job_ids)
-        for child in edges.filter(parent_id__in=batch).values_list("child_id", flat=True)
+        for id_slice in iter_slices(job_ids)
+        for child in edges.filter(parent_id__in=id_slice).values_list("child_id", flat=True)
     }

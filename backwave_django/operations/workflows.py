@@ -1,8 +1,8 @@
 """Operator actions on workflows: cancel, retry and restart.
 
-Cancelling or restarting a workflow *marks* it, so that requeues skip its jobs. A retry lifts the
-mark of a cancellation. The parts that a job gathers with ``ctx.gather`` form a workflow of their
-own, so these actions also mark those workflows, or lift their marks.
+Cancelling or restarting a workflow *seals* it, so that requeues skip its jobs. A retry lifts the
+seal of a cancellation. The parts that a job gathers with ``ctx.gather`` form a workflow of their
+own, so these actions also seal those workflows, or lift their seals.
 """
 
 from collections.abc import Callable, Iterable
@@ -37,7 +37,7 @@ from backwave_django.operations.bulk import find_parts, on_jobs
 from backwave_django.operations.requeues import keep_or_drop_events
 from backwave_django.store import default_store
 from backwave_django.store.pooled import releases_pooled_connection
-lazy from backwave_django.monitor.gathered_workflows import find_mark_above, read_gatherers
+lazy from backwave_django.monitor.gathered_workflows import find_seal_above, read_gatherers
 lazy from backwave_django.monitor.workflows import read_workflow_job_states
 lazy from backwave_django.operations.cancellations import count_waiting_dependents
 lazy from backwave_django.operations.closed_owners import find_jobs_of_closed_owners
@@ -76,7 +76,7 @@ def cancel_workflow(
         # A part that keeps running may fail later, and no requeue must then run it again.
         all_parts = store.find_parts(member_ids)
         unsuccessful = [part for part in all_parts if part.state is not JobState.SUCCEEDED]
-        store.mark_workflows_of_parts(unsuccessful, now=now)
+        store.seal_workflows_of_parts(unsuccessful, now=now)
     part_ids = find_parts(member_ids)  # This has only the parts that can still be cancelled.
     return _add_parts(answer, "cancel", part_ids, with_parts=with_parts, actor=actor, now=now)
 
@@ -117,10 +117,10 @@ def retry_workflow(
         if repeats_steps:
             kept = keep_or_drop_events(answer.jobs, drop=drop_events, actor=actor, now=now)
             answer = replace(answer, kept_events=tuple(sorted(set().union(*kept.values()))))
-        default_store().lift_marks_of_parts(find_current_parts(answer.jobs))
+        default_store().lift_seals_of_parts(find_current_parts(answer.jobs))
         parts = find_parts(answer.jobs, action="requeue")
         return _add_parts(
-            answer, "requeue", parts, with_parts=with_parts, lifts_marks=True, **options
+            answer, "requeue", parts, with_parts=with_parts, lifts_seals=True, **options
         )
 
     return run_in_write_transaction(retry)
@@ -166,7 +166,7 @@ def restart_workflow(
         # The copy gathers its own parts, so the requeue of an old one would repeat that work.
         parts = store.find_parts(monitor.read_workflow_job_ids(workflow_id))
         ended = [part for part in parts if part.state in REQUEUEABLE_STATES]
-        store.mark_workflows_of_parts(ended, now=now)
+        store.seal_workflows_of_parts(ended, now=now)
     started = monitor.find_started_at_most_once_members(workflow_id)
     return _warn_of_second_starts(answer, len(started), actor=actor)
 
@@ -190,8 +190,8 @@ def _start_unless_stopped(
 def find_refusal_to_start(action: str, workflow_id: UUID) -> str:
     """Return what outside a workflow forbids its ``retry`` or ``restart``, or an empty string."""
     # If these jobs are the parts of a job, that job's own workflow may have been stopped.
-    if mark := find_mark_above(read_gatherers([workflow_id]).get(workflow_id)):
-        return mark.refusal_for_parts
+    if seal := find_seal_above(read_gatherers([workflow_id]).get(workflow_id)):
+        return seal.refusal_for_parts
     to_run = [
         job_id
         for job_id, state in read_workflow_job_states(workflow_id).items()

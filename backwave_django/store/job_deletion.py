@@ -2,7 +2,7 @@
 
 Some facts must outlive a deleted job, so ``delete_jobs`` preserves them:
 
-- That it succeeded with its unique key. Failed jobs with that key are *marked* with
+- That it succeeded with its unique key. Failed jobs with that key get
   ``key_has_succeeded``, so that a requeue does not repeat the work.
 - That it did not succeed. Its workflow remembers that, and a child that needed the success keeps
   its *edge*, which is its row in ``Dependency``.
@@ -18,7 +18,7 @@ from backwave_django.store.repeats import find_jobs_already_done
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import IdRow, Statement
 from backwave_django.store.sql.steps import chain_statements, delete_found_ids_sql, delete_where
-from backwave_django.store.workflow_marks import record_deleted_states
+from backwave_django.store.workflow_seals import record_deleted_states
 
 
 class EndedJob(NamedTuple):
@@ -55,17 +55,17 @@ _SUCCEEDED_KEYS_SQL: Final = """\
       AND (n.state = 'succeeded' AND n.terminal_at > s.terminal_at) IS TRUE
       AND COALESCE(n.if_duplicate, '') <> 'wait'
     ORDER BY n.unique_key DESC, n.id DESC LIMIT 1) IS NOT TRUE)"""
-_UNMARKED_SQL: Final = (
+_UNFLAGGED_SQL: Final = (
     "j.unique_key = k.unique_key AND j.state <> 'succeeded' AND j.key_has_succeeded IS NULL"
 )
 _SELECT_JOBS_SHARING_SUCCEEDED_KEYS: Final = Statement(
     f"""
 SELECT j.id FROM {_SUCCEEDED_KEYS_SQL} k
-CROSS JOIN LATERAL (SELECT j.id FROM {{job}} j WHERE {_UNMARKED_SQL} OFFSET 0) j""",  # noqa: S608 - constants
+CROSS JOIN LATERAL (SELECT j.id FROM {{job}} j WHERE {_UNFLAGGED_SQL} OFFSET 0) j""",  # noqa: S608 - constants
     IdRow,
     without_lateral=f"""
 SELECT j.id FROM {_SUCCEEDED_KEYS_SQL} k
-{{join_in_order}} {{job}} j{{index:backwave_job_unique_last}} ON {_UNMARKED_SQL}""",  # noqa: S608 - constants
+{{join_in_order}} {{job}} j{{index:backwave_job_unique_last}} ON {_UNFLAGGED_SQL}""",  # noqa: S608 - constants
 )
 _TRY_LOCK_JOBS: Final = Statement(
     "SELECT j.id FROM {job} j{index:PRIMARY} WHERE j.id {any:jobs} {skip_locked:j}", IdRow
@@ -77,7 +77,7 @@ SELECT s.id FROM {job} s{index:PRIMARY} WHERE s.id {any:jobs}
 """,
     IdRow,
 )
-_MARK_KEY_SUCCEEDED: Final = Statement(
+_FLAG_KEY_SUCCEEDED: Final = Statement(
     "UPDATE {job}{index:PRIMARY} SET key_has_succeeded = {true} WHERE id {any:jobs}"
 )
 
@@ -169,9 +169,9 @@ def delete_jobs(session: Session, jobs: Sequence[EndedJob], *, may_wait: bool = 
     """Delete jobs with their related rows and their empty workflows. Return how many jobs.
 
     An operator's deletion ``may_wait`` for locks, but a purge or an erasure may not. A success then
-    stays if another transaction has locked a failed job with its key, which must be marked first.
+    stays if another transaction has locked a failed job with its key, which must be flagged first.
     """
-    staying = _mark_succeeded_keys(session, [job.id for job in jobs], may_wait=may_wait)
+    staying = _flag_succeeded_keys(session, [job.id for job in jobs], may_wait=may_wait)
     jobs = [job for job in jobs if job.id not in staying]
     ids = [job.id for job in jobs]
     unsuccessful = session.executor.fetch(_SELECT_UNSUCCESSFUL_JOBS, {"jobs": ids})
@@ -200,16 +200,16 @@ def _delete_child_edges(session: Session, ids: list[UUID], *, unsuccessful: set[
         session.executor.execute(_DELETE_MET_CHILD_EDGES, {"jobs": sorted(unsuccessful)})
 
 
-def _mark_succeeded_keys(session: Session, ids: list[UUID], *, may_wait: bool) -> set[UUID]:
-    """Mark the failed jobs that would repeat the work of a success among ``ids``.
+def _flag_succeeded_keys(session: Session, ids: list[UUID], *, may_wait: bool) -> set[UUID]:
+    """Flag the failed jobs that would repeat the work of a success among ``ids``.
 
-    Without the mark, the success would have to stay as long as those jobs do, and its key could not
+    Without the flag, the success would have to stay as long as those jobs do, and its key could not
     be used again. Return the ``ids`` that must stay for now, because a job with their key is locked
-    and could not be marked.
+    and could not be flagged.
     """
     fetch = session.executor.fetch
-    unmarked = fetch(_SELECT_JOBS_SHARING_SUCCEEDED_KEYS, {"jobs": ids})
-    repeats = sorted(find_jobs_already_done(session, [row.id for row in unmarked]))
+    unflagged = fetch(_SELECT_JOBS_SHARING_SUCCEEDED_KEYS, {"jobs": ids})
+    repeats = sorted(find_jobs_already_done(session, [row.id for row in unflagged]))
     staying = set[UUID]()
     if repeats and not may_wait:
         locked = {row.id for row in fetch(_TRY_LOCK_JOBS, {"jobs": repeats})}
@@ -217,7 +217,7 @@ def _mark_succeeded_keys(session: Session, ids: list[UUID], *, may_wait: bool) -
             staying = _find_jobs_sharing_keys(session, among=ids, with_jobs=busy)
         repeats = sorted(locked)
     if repeats:
-        session.executor.execute(_MARK_KEY_SUCCEEDED, {"jobs": repeats})
+        session.executor.execute(_FLAG_KEY_SUCCEEDED, {"jobs": repeats})
     return staying
 
 

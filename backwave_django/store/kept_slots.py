@@ -1,10 +1,11 @@
 """How jobs take and give up the slots of kept limits; see ``core.limits.kept``.
 
 Under a *kept limit*, a job keeps its slot from its first start until it has finished, even between
-attempts. Such a job is a *holder*, and its column ``kept_key`` names the limit's key. A job that
-still needs a slot has a *mark* in its ``limit_key``, and loses the mark when it becomes a holder.
+attempts. Such a job is a *keeper*, and its column ``kept_key`` names the limit's key. A job that
+still needs a slot has a *slot request* in its ``limit_key``, and loses the slot request when it
+becomes a keeper.
 
-Only unfinished jobs count as holders. So the code that ends a job does not have to free its slot.
+Only unfinished jobs count as keepers. So the code that ends a job does not have to free its slot.
 
 Two more words occur below. A job's *next call* is what the retry of a Celery task stores for the
 next attempt, which may include another limit key. A job has *gathered* the jobs that it has
@@ -16,7 +17,7 @@ from typing import Final, NamedTuple
 from uuid import UUID
 
 from backwave_django.core.lifecycle.checkpoints import ValueKind
-from backwave_django.core.limits.kept import list_marked_keys, remove_slot_marks
+from backwave_django.core.limits.kept import list_requested_slots, remove_slot_requests
 from backwave_django.core.limits.keys import slot_key
 from backwave_django.store.job_locks import take_write_lock
 from backwave_django.store.limit_changes import record_limit_changes
@@ -37,7 +38,7 @@ class JobUnderWay(NamedTuple):
     kept_key: str | None
 
 
-class Holder(NamedTuple):
+class Keeper(NamedTuple):
     """A job that keeps a slot of ``kept_key``."""
 
     id: UUID
@@ -83,10 +84,10 @@ WHERE j.id {any:jobs} AND (j.kept_key IS NOT NULL OR j.run > 0 AND (
 """,
     JobUnderWay,
 )
-_SELECT_HOLDERS_AMONG: Final = chunked_statement(
+_SELECT_KEEPERS_AMONG: Final = chunked_statement(
     "SELECT j.id, j.wire_name, j.kept_key FROM {job} j{index:PRIMARY}"
     " WHERE j.id {any:jobs} AND (j.kept_key IS NOT NULL AND j.terminal_at IS NULL) IS TRUE",
-    Holder,
+    Keeper,
 )
 _SELECT_GATHERERS: Final = chunked_statement(
     "SELECT d.child_id AS id FROM {dependency} d"
@@ -99,15 +100,15 @@ _CLEAR_KEPT_KEYS: Final = chunked_statement(
 
 
 def keep_slot(session: Session, *, lease_id: UUID, key: str) -> bool:
-    """Make a leased job a holder of ``key``; see ``Store.keep_slot``."""
+    """Make a leased job a keeper of ``key``; see ``Store.keep_slot``."""
     executor = session.executor
     with executor.transaction():
         take_write_lock(session)
         leases = executor.fetch(_LOCK_LEASE, {"lease": lease_id})
         if not leases:
             return False
-        # Both rows change at once, so a claim counts the job either by its lease or as a holder.
-        limit_key = remove_slot_marks(leases[0].limit_key)
+        # Both rows change at once, so a claim counts the job either by its lease or as a keeper.
+        limit_key = remove_slot_requests(leases[0].limit_key)
         executor.execute(_UPDATE_LEASE, {"lease": lease_id, "limit_key": limit_key})
         executor.execute(_UPDATE_JOB, {"job": leases[0].job_id, "limit_key": limit_key, "key": key})
     return True
@@ -118,23 +119,25 @@ def keep_or_free_slots(
 ) -> dict[UUID, str | None]:
     """Return the limit keys to store for locked jobs whose next calls have ``new_keys``.
 
-    A holder keeps its slot if that call needs the same one. If it needs another, the job gives up
+    A keeper keeps its slot if that call needs the same one. If it needs another, the job gives up
     its slot, because two jobs that swap their keys would otherwise wait for each other.
     """
     keys_to_store = dict(new_keys)
-    marked = {job_id: key for job_id, key in new_keys.items() if key and list_marked_keys(key)}
-    if not marked:
+    requesting = {
+        job_id: key for job_id, key in new_keys.items() if key and list_requested_slots(key)
+    }
+    if not requesting:
         return keys_to_store
-    leaving_holders = []
-    for holder in find_holders_among(session, marked):
-        if holder.kept_key in list_marked_keys(marked[holder.id]):
-            # It already has the slot that the mark asks for.
-            keys_to_store[holder.id] = remove_slot_marks(marked[holder.id])
+    leaving_keepers = []
+    for keeper in find_keepers_among(session, requesting):
+        if keeper.kept_key in list_requested_slots(requesting[keeper.id]):
+            # It already has the slot that it requests.
+            keys_to_store[keeper.id] = remove_slot_requests(requesting[keeper.id])
         else:
-            leaving_holders.append(holder)
-    if leaving_holders:
-        clear_kept_keys(session, [job.id for job in leaving_holders])
-        record_limit_changes(session, (slot_key(job.kept_key) for job in leaving_holders))
+            leaving_keepers.append(keeper)
+    if leaving_keepers:
+        clear_kept_keys(session, [job.id for job in leaving_keepers])
+        record_limit_changes(session, (slot_key(job.kept_key) for job in leaving_keepers))
     return keys_to_store
 
 
@@ -147,20 +150,20 @@ def find_jobs_under_way(session: Session, job_ids: Collection[UUID]) -> dict[UUI
     return {job.id: job for job in rows}
 
 
-def find_holders_among(session: Session, job_ids: Collection[UUID]) -> list[Holder]:
+def find_keepers_among(session: Session, job_ids: Collection[UUID]) -> list[Keeper]:
     """Return those of these jobs that keep a slot."""
-    return session.executor.fetch(_SELECT_HOLDERS_AMONG, {"jobs": list(job_ids)})
+    return session.executor.fetch(_SELECT_KEEPERS_AMONG, {"jobs": list(job_ids)})
 
 
-def find_holders_waiting_for(session: Session, job_id: UUID) -> list[Holder]:
-    """Return the holders among a job and the jobs that have gathered it, to any depth."""
+def find_keepers_waiting_for(session: Session, job_id: UUID) -> list[Keeper]:
+    """Return the keepers among a job and the jobs that have gathered it, to any depth."""
     lineage = {job_id}
     generation = {job_id}
     while generation:
         rows = session.executor.fetch(_SELECT_GATHERERS, {"jobs": list(generation)})
         generation = {row.id for row in rows} - lineage
         lineage |= generation
-    return find_holders_among(session, lineage)
+    return find_keepers_among(session, lineage)
 
 
 def clear_kept_keys(session: Session, job_ids: Sequence[UUID]) -> None:

@@ -9,7 +9,7 @@ from backwave_django.store import (
     pumps,
     repeats,
     tenant_jobs,
-    workflow_marks,
+    workflow_seals,
 )
 from backwave_django.store.claim import claim, permits, report_and_claim, spending
 from backwave_django.store.enqueue import cancellation, dependencies, enqueue
@@ -98,7 +98,7 @@ class DatabaseStore(Session):
     write_unlocked_celery_results = translate_errors(celery_values.write_unlocked_celery_results)
     take_write_lock = translate_errors(job_locks.take_write_lock)
     is_cancel_requested = translate_errors(cancellation.is_cancel_requested)
-    find_holders_waiting_for = translate_errors(kept_slots.find_holders_waiting_for)
+    find_keepers_waiting_for = translate_errors(kept_slots.find_keepers_waiting_for)
     find_parts = translate_errors(parts.find_parts)
     find_events_ahead = translate_errors(steps.find_events_ahead)
     other_tenants_job_ids = staticmethod(tenant_jobs.other_tenants_job_ids)
@@ -106,9 +106,9 @@ class DatabaseStore(Session):
     find_outdated_failures = translate_errors(repeats.find_outdated_failures)
     count_dependents = translate_errors(requeue.count_dependents)
     find_waiting_dependents = translate_errors(requeue.find_waiting_dependents)
-    read_marks_by_job = translate_errors(workflow_marks.read_marks_by_job)
-    lift_marks_of_parts = translate_errors(workflows.lift_marks_of_parts)
-    mark_workflows_of_parts = translate_errors(workflows.mark_workflows_of_parts)
+    read_seals_by_job = translate_errors(workflow_seals.read_seals_by_job)
+    lift_seals_of_parts = translate_errors(workflows.lift_seals_of_parts)
+    seal_workflows_of_parts = translate_errors(workflows.seal_workflows_of_parts)
     warn_of_unknown_queue = translate_errors(unknown_targets.warn_of_unknown_queue)
     warn_of_unknown_limit_key = translate_errors(unknown_targets.warn_of_unknown_limit_key)
     warn_of_unknown_schedule = translate_errors(unknown_targets.warn_of_unknown_schedule)

@@ -16,8 +16,8 @@ lazy from django.db.backends.base.base import BaseDatabaseWrapper
 
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.enqueue.commit_callbacks import Callback, OpenContext, bind_callback
-from backwave_django.jobs.runtime.calls import current_remembered_call, is_in_atomic_step
 from backwave_django.jobs.runtime.context import JobContext, current, set_current_context
+from backwave_django.jobs.runtime.remembered_calls import current_remembered_call, is_in_atomic_step
 
 
 class _RunOnceCallback:

@@ -12,7 +12,7 @@ from django.urls import reverse
 
 import backwave_django as backwave
 from backwave_django import operations
-from backwave_django.core.lifecycle.workflow_marks import WORKFLOW_CANCELLED
+from backwave_django.core.lifecycle.workflow_seals import WORKFLOW_CANCELLED
 from backwave_django.models import Job, Workflow
 from backwave_django.testing import Harness
 from testproject.shop.models import Customer
@@ -98,7 +98,7 @@ def test_step_of_a_cancelled_workflow_says_so_and_offers_no_requeue(admin_client
     assert "Requeue job…" not in charge
 
 
-def test_retry_lifts_the_mark(harness):
+def test_retry_lifts_the_seal(harness):
     flow = fail_at_charge(harness)
     assert [flow.cancel(actor="maria").result for _ in range(2)] == ["done", "refused"]
     broken.add("charge")
@@ -122,7 +122,7 @@ def test_requeue_of_an_outside_parent_leaves_a_cancelled_workflow_alone(harness)
     assert done == ["charge"]
 
 
-def test_cancellation_with_parts_marks_their_workflow_until_they_are_taken_up_again(harness):
+def test_cancellation_with_parts_seals_their_workflow_until_they_are_taken_up_again(harness):
     with backwave.workflow("batch") as flow:
         flow.add(gather.s(), name="gather")
     harness.run_until_idle()

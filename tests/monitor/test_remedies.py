@@ -588,13 +588,13 @@ def test_restarted_pump_runs_the_jobs_that_stood_still(code):
 
 
 @follows("alert stuck")
-def test_raised_limit_lets_the_jobs_behind_a_stuck_holder_finish():
+def test_raised_limit_lets_the_jobs_behind_a_stuck_keeper_finish():
     @backwave.job("remedies.kept", limit=backwave.Limit("approvals", 1, until="finished"))
     def approve(ctx: backwave.JobContext = backwave.context()) -> None:
         ctx.wait_for("approval", timeout="30 days")
 
     with Harness(now=timezone.now() - 100 * HOUR) as harness:
-        holder, blocked = approve.enqueue_many([(), ()])
+        keeper, blocked = approve.enqueue_many([(), ()])
         harness.run_until_idle()
         blocked.send("approval")
     pump = a_lasting_pump()
@@ -602,7 +602,7 @@ def test_raised_limit_lets_the_jobs_behind_a_stuck_holder_finish():
     stop(pump)
     follow(found.remedy.replace("NUMBER", "2"))
     run_pumps()
-    assert (holder.refresh().state, blocked.refresh().state) == ("scheduled", "succeeded")
+    assert (keeper.refresh().state, blocked.refresh().state) == ("scheduled", "succeeded")
 
 
 @follows("alert starved", "alert backlog")

@@ -84,7 +84,7 @@ def format_period_time(history: AttemptHistory, moment: datetime) -> str:
     return f"{date_format(monitor.to_local_time(moment), 'D j')}, {format_time_of_day(moment)}"
 
 
-def activity_chart(history: AttemptHistory, marks: Sequence[ChartMarker]) -> Chart:
+def activity_chart(history: AttemptHistory, markers: Sequence[ChartMarker]) -> Chart:
     """Return the chart of attempts: successes above the zero line, failures below it."""
     max_succeeded = max(runs.succeeded for runs in history.periods)
     max_failed = max(runs.failed for runs in history.periods)
@@ -106,13 +106,13 @@ def activity_chart(history: AttemptHistory, marks: Sequence[ChartMarker]) -> Cha
                 height = max(number * scale, MIN_BAR_HEIGHT)
                 y = zero_line - height if kind == "good" else zero_line
                 bars.append(make_bar((index * BAR_PITCH, y), (BAR_PITCH - 1, height), kind, title))
-    notes = tuple(f"{format_period_time(history, mark.at)} {mark.text}" for mark in marks)
-    # A mark is a thin line of full height, at the time of something that happened. Its width is a
+    notes = tuple(f"{format_period_time(history, marker.at)} {marker.text}" for marker in markers)
+    # A marker is a thin line of full height, at the time of something that happened. Its width is a
     # fixed fraction of the chart's.
-    mark_width = history.span.steps / 50
-    for mark, note in zip(marks, notes, strict=True):
-        x = (mark.at - history.total.at) / history.span.step * BAR_PITCH
-        bars.append(make_bar((x, 0), (mark_width, CHART_HEIGHT), "mark", note))
+    marker_width = history.span.steps / 50
+    for marker, note in zip(markers, notes, strict=True):
+        x = (marker.at - history.total.at) / history.span.step * BAR_PITCH
+        bars.append(make_bar((x, 0), (marker_width, CHART_HEIGHT), "mark", note))
     # The scale has a line at zero, and one at the peak of each side. A side that was enlarged gets
     # none, because readers would take its label for a count.
     levels: dict[float, str] = {}

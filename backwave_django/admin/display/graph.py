@@ -27,7 +27,7 @@ from backwave_django.monitor.formats import format_number
 MAX_ROWS: Final = 12
 MAX_COLUMNS: Final = 24
 #: The maximum number of failures in a crowded column that get their own box.
-MAX_UNGROUPED_FAILURES: Final = 3
+MAX_UNCLUSTERED_FAILURES: Final = 3
 MAX_LABEL_CHARS: Final = 24
 
 ROW_HEIGHT: Final = 36
@@ -43,7 +43,7 @@ _TEXT_OFFSET_Y: Final = 17
 _SIDE_MARGIN: Final = 1.0
 
 
-class NodeGroup(Struct, frozen=True):
+class NodeCluster(Struct, frozen=True):
     """The jobs that are drawn as one box in a workflow's diagram."""
 
     nodes: tuple[GraphNode, ...]
@@ -110,7 +110,7 @@ class _PlacedJob(NamedTuple):
 
 
 def draw_workflow_diagram(
-    graph: WorkflowGraph, *, url: Callable[[NodeGroup], str], state: Callable[[str], str]
+    graph: WorkflowGraph, *, url: Callable[[NodeCluster], str], state: Callable[[str], str]
 ) -> Diagram:
     """Lay out a workflow's diagram.
 
@@ -124,25 +124,25 @@ def draw_workflow_diagram(
     for node in graph.nodes:
         columns[depths[node.id]].append(node)
     visible_columns = _select_visible_columns([columns[depth] for depth in sorted(columns)])
-    grouped = _sort_by_parents([_group_nodes(column) for column in visible_columns], parents)
-    rows = max((len(column) for column in grouped), default=0)
+    clustered = _sort_by_parents([_cluster_nodes(column) for column in visible_columns], parents)
+    rows = max((len(column) for column in clustered), default=0)
     boxes = []
     placed: dict[UUID, _PlacedJob] = {}
     x = _SIDE_MARGIN
-    for column in grouped:
-        width = max(len(group.label) for group in column) * CHAR_WIDTH + BOX_PADDING_WIDTH
+    for column in clustered:
+        width = max(len(cluster.label) for cluster in column) * CHAR_WIDTH + BOX_PADDING_WIDTH
         # Centre the column beside the tallest one, and each box in its row.
         top = (rows - len(column)) * ROW_HEIGHT / 2 + (ROW_HEIGHT - BOX_HEIGHT) / 2
-        for number, node_group in enumerate(column):
+        for number, cluster in enumerate(column):
             y = top + number * ROW_HEIGHT
             # A box may stand for thousands of jobs, so its tooltip names only the first few.
-            names = ", ".join(node.name for node in node_group.nodes[:MAX_ROWS])
-            title = f"{names}: {state(node_group.state)}"
-            kind = node_group.state.replace("_", "-")
-            labels = (STATE_ICONS[node_group.state], node_group.label, title)
-            boxes.append(make_box((x, y, width), kind, labels, url=url(node_group)))
-            for node in node_group.nodes:
-                placed[node.id] = _PlacedJob(x, x + width, y + BOX_HEIGHT / 2, node_group.state)
+            names = ", ".join(node.name for node in cluster.nodes[:MAX_ROWS])
+            title = f"{names}: {state(cluster.state)}"
+            kind = cluster.state.replace("_", "-")
+            labels = (STATE_ICONS[cluster.state], cluster.label, title)
+            boxes.append(make_box((x, y, width), kind, labels, url=url(cluster)))
+            for node in cluster.nodes:
+                placed[node.id] = _PlacedJob(x, x + width, y + BOX_HEIGHT / 2, cluster.state)
         x += width + COLUMN_GAP
     # The graph is read only up to ``MAX_NODES`` jobs, so a workflow of that size may have more.
     may_have_unread_jobs = len(graph.nodes) == monitor.MAX_NODES
@@ -188,45 +188,47 @@ def _select_visible_columns(
     return columns[start : start + MAX_COLUMNS]
 
 
-def _group_nodes(column: Sequence[GraphNode]) -> list[NodeGroup]:
+def _cluster_nodes(column: Sequence[GraphNode]) -> list[NodeCluster]:
     """Return at most ``MAX_ROWS`` boxes for a column's jobs.
 
     If even the shared boxes are too many, those with the fewest jobs are left out.
     """
     if len(column) <= MAX_ROWS:
-        return [NodeGroup((node,)) for node in column]
-    ungrouped = [node for node in column if node.state in FAILED_STATES][:MAX_UNGROUPED_FAILURES]
-    groups: defaultdict[tuple[str, JobState], list[GraphNode]] = defaultdict(list)
+        return [NodeCluster((node,)) for node in column]
+    unclustered = [node for node in column if node.state in FAILED_STATES][
+        :MAX_UNCLUSTERED_FAILURES
+    ]
+    clusters: defaultdict[tuple[str, JobState], list[GraphNode]] = defaultdict(list)
     for node in column:
-        if node not in ungrouped:
-            groups[node.wire_name, node.state].append(node)
-    largest = sorted(groups.values(), key=len, reverse=True)[: MAX_ROWS - len(ungrouped)]
-    return [NodeGroup((node,)) for node in ungrouped] + [
-        NodeGroup(tuple(group)) for group in largest
+        if node not in unclustered:
+            clusters[node.wire_name, node.state].append(node)
+    largest = sorted(clusters.values(), key=len, reverse=True)[: MAX_ROWS - len(unclustered)]
+    return [NodeCluster((node,)) for node in unclustered] + [
+        NodeCluster(tuple(cluster)) for cluster in largest
     ]
 
 
 def _sort_by_parents(
-    columns: Sequence[list[NodeGroup]], parents: Mapping[UUID, Sequence[UUID]]
-) -> list[list[NodeGroup]]:
+    columns: Sequence[list[NodeCluster]], parents: Mapping[UUID, Sequence[UUID]]
+) -> list[list[NodeCluster]]:
     """Sort the boxes in each column by the position of their parents, so that few lines cross."""
     # The vertical position of each job so far, in rows from the middle of its column.
     heights: dict[UUID, float] = {}
     ordered = []
     for column in columns:
 
-        def parent_height(node_group: NodeGroup) -> float:
+        def parent_height(cluster: NodeCluster) -> float:
             parent_heights = [
                 heights[parent]
-                for node in node_group.nodes
+                for node in cluster.nodes
                 for parent in parents[node.id]
                 if parent in heights
             ]
             return fmean(parent_heights) if parent_heights else 0.0
 
         ordered.append(sorted(column, key=parent_height))
-        for index, node_group in enumerate(ordered[-1]):
-            for node in node_group.nodes:
+        for index, cluster in enumerate(ordered[-1]):
+            for node in cluster.nodes:
                 heights[node.id] = index - len(column) / 2
     return ordered
 

@@ -64,14 +64,14 @@ def time_span_links_context(span: monitor.TimeSpan) -> dict[str, Any]:
 
 
 def history_charts_context(
-    history: monitor.AttemptHistory, marks: Sequence[ChartMarker] = ()
+    history: monitor.AttemptHistory, markers: Sequence[ChartMarker] = ()
 ) -> dict[str, Any]:
     """Return the context of the ``history.html`` template, in the figures folder."""
     periods = [runs for runs in history.periods if runs.number]
     return {
         **time_span_links_context(history.span),
         "step": cells.format_short_duration(history.span.step),
-        "chart": charts.activity_chart(history, marks),
+        "chart": charts.activity_chart(history, markers),
         "waits": charts.duration_percentiles_chart(
             history, monitor.AttemptStats.wait_time_percentile
         ),

@@ -152,8 +152,8 @@ def warn_of_waiting_dependents(job_ids: Iterable[UUID]) -> Iterator[str]:
 def warn_steps_of_stopped_workflows(target: JobSelection) -> Iterator[str]:
     """Yield warnings about the steps of cancelled or restarted workflows, which a requeue skips."""
     closed = target.find_jobs_of_closed_owners("requeue")
-    marks = (mark for job_id, mark in target.stopped_steps.items() if job_id not in closed)
-    return describe_reasons(mark.requeue_refusal for mark in marks)
+    seals = (seal for job_id, seal in target.stopped_steps.items() if job_id not in closed)
+    return describe_reasons(seal.requeue_refusal for seal in seals)
 
 
 def warn_jobs_of_closed_owners(action: str, target: JobSelection) -> Iterator[str]:

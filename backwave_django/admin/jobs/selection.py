@@ -29,12 +29,12 @@ from backwave_django.core.celery_names import readable_job_name
 from backwave_django.core.lifecycle.states import REQUEUEABLE_STATES, TERMINAL_JOB_STATES, JobState
 from backwave_django.models import Job
 from backwave_django.monitor.formats import format_number
-from backwave_django.operations.arguments import iter_batches
+from backwave_django.operations.arguments import iter_slices
 from backwave_django.operations.requeues import find_stopped_steps
 from backwave_django.store import default_store
 lazy from backwave_django.admin.jobs.unaffected import MoveProgress
 lazy from backwave_django.core.lifecycle.checkpoints import WaitKind
-lazy from backwave_django.core.lifecycle.workflow_marks import WorkflowMark
+lazy from backwave_django.core.lifecycle.workflow_seals import WorkflowSeal
 lazy from backwave_django.monitor.jobs.details import read_payload_and_error_previews
 lazy from backwave_django.monitor.jobs.gatherers import find_gatherers
 lazy from backwave_django.monitor.jobs.open_waits import read_awaited_events
@@ -66,9 +66,9 @@ class BoundedJobIds:
     def __iter__(self) -> Iterator[UUID]:
         deadline = monotonic() + ACTION_TIME_LIMIT.total_seconds()
         for number, job_id in enumerate(self._ids):
-            # The time limit applies only between batches.
-            ends_batch = number and not number % bounds.MAX_BATCH
-            if ends_batch and monotonic() >= deadline:
+            # The time limit applies only between slices.
+            ends_slice = number and not number % bounds.MAX_BATCH
+            if ends_slice and monotonic() >= deadline:
                 self.has_more = True
                 return
             yield job_id
@@ -135,10 +135,10 @@ class JobSelection(Struct, frozen=True, dict=True):
         return len(operations.find_repeats(self.job_ids)) if has_keys else 0
 
     @cached_property
-    def stopped_steps(self) -> dict[UUID, WorkflowMark]:
+    def stopped_steps(self) -> dict[UUID, WorkflowSeal]:
         """The ended jobs that a requeue skips, because their workflows were cancelled or restarted.
 
-        Each job's ``WorkflowMark`` says which of the two happened.
+        Each job's ``WorkflowSeal`` says which of the two happened.
         """
         if not any(kind.has_workflow and kind.state in REQUEUEABLE_STATES for kind in self.kinds):
             return {}
@@ -165,8 +165,8 @@ class JobSelection(Struct, frozen=True, dict=True):
         has_links = any(kind.is_parent or kind.has_workflow for kind in self.kinds)
         if self.selection is not None and not has_links:
             return 0
-        batches = iter_batches(self._list_ids_in_states(TERMINAL_JOB_STATES))
-        return sum(len(default_store().find_needed_jobs(batch)) for batch in batches)
+        slices = iter_slices(self._list_ids_in_states(TERMINAL_JOB_STATES))
+        return sum(len(default_store().find_needed_jobs(id_slice)) for id_slice in slices)
 
     def _list_ids_in_states(self, states: frozenset[JobState]) -> list[UUID]:
         # Checking ``jobs`` is enough. Jobs that were picked one by one are all in it, and those
@@ -220,7 +220,7 @@ class JobSelection(Struct, frozen=True, dict=True):
     def ids_to_change(self, *, without: Q | None = None) -> Iterator[UUID]:
         """Yield the jobs' IDs for the action itself, except for the jobs that match ``without``.
 
-        A job that was chosen by conditions must still meet them when its batch has its turn.
+        A job that was chosen by conditions must still meet them when its slice has its turn.
         """
         if self.selection is not None:
             return self.selection.ids_among(self.job_ids, without=without)

@@ -1,11 +1,11 @@
-"""The last step of a claim, which groups the jobs of types with the ``batch`` option into calls.
+"""The last step of a claim, which merges the jobs of types with the ``batch`` option into calls.
 
 A *call* is one call of a job function that serves several jobs. Its first job is the *leader*,
 which alone counts against slots and limits. The others are *followers*. A job's *items* are the
 list in its first argument, and the batch size counts those; see ``core.lifecycle.batches``.
 
 The search has leased each job as if it ran alone. Those that fit together are now merged, and each
-call that still has room is filled up with the next jobs of its ``CallGroup``.
+call that still has room is filled up with the next jobs of its ``Cohort``.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -21,7 +21,7 @@ from backwave_django.core.lifecycle.batches import MAX_CALL_BYTES, add_batch_wai
 from backwave_django.core.lifecycle.job import LeasedJob
 
 
-class CallGroup(NamedTuple):
+class Cohort(NamedTuple):
     """The columns in which the jobs of a call are equal, in the order of their index.
 
     With equal ``spent``, all jobs have the same attempt number. With equal ``lost``, either all or
@@ -45,9 +45,9 @@ class OpenCall(Struct):
     bytes_left: int
 
     @property
-    def group(self) -> CallGroup:
+    def cohort(self) -> Cohort:
         """What a job must have in common with the leader."""
-        return _group_of(self.leader)
+        return _cohort_of(self.leader)
 
     def latest_due_time(self, *, now: datetime) -> datetime:
         """Return the latest due time of a job that is only waiting for its batch."""
@@ -73,7 +73,7 @@ class CallTables(Protocol):
         """
 
     def lease_followers(self, calls: Sequence[OpenCall]) -> None:
-        """Lease the next jobs of each call's group, as long as they fit, and add them to it.
+        """Lease the next jobs of each call's cohort, as long as they fit, and add them to it.
 
         They come after the leader, by due time and ID. This skips a job that is locked, is past its
         deadline, or has been interrupted so often that it must run alone.
@@ -100,20 +100,20 @@ def form_calls(
     return replace(result, jobs=tuple(map(_close, calls)))
 
 
-def _group_of(job: LeasedJob) -> CallGroup:
-    return CallGroup(job.batch_key, job.queue, job.priority, job.spent, job.lost, job.limit_key)
+def _cohort_of(job: LeasedJob) -> Cohort:
+    return Cohort(job.batch_key, job.queue, job.priority, job.spent, job.lost, job.limit_key)
 
 
 def _merge(
     jobs: Iterable[LeasedJob], sizes: Mapping[str, int]
 ) -> tuple[list[OpenCall], list[OpenCall]]:
-    """Return all calls in the order of the claim, and the newest call of each group.
+    """Return all calls in the order of the claim, and the newest call of each cohort.
 
     ``sizes`` has the batch size of each job type. A job that runs alone becomes a call with no
-    room. Only the newest call of a group takes further jobs.
+    room. Only the newest call of a cohort takes further jobs.
     """
     calls: list[OpenCall] = []
-    newest: dict[CallGroup, OpenCall] = {}
+    newest: dict[Cohort, OpenCall] = {}
     for job in jobs:
         # A size of 1 keeps the job out of any call, as when its owner is closed.
         size = 1
@@ -125,13 +125,13 @@ def _merge(
         if items >= size:
             calls.append(OpenCall(job, [], 0, 0))
             continue
-        call = newest.get(_group_of(job))
+        call = newest.get(_cohort_of(job))
         if call and call.try_make_room(items=items, size=len(job.payload)):
             call.followers.append(job)
             continue
         call = OpenCall(job, [], size - items, MAX_CALL_BYTES - len(job.payload))
         calls.append(call)
-        newest[call.group] = call
+        newest[call.cohort] = call
     return calls, list(newest.values())
 
 

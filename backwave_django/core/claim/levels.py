@@ -375,12 +375,12 @@ class LevelSearch:
     def _block_unserved_subqueues(
         self, heads: list[SubqueueHead], *, served: set[Subqueue]
     ) -> None:
-        """Put the subqueues that competed for a key's last slot in line for its next one.
+        """Put the subqueues that competed for a key's last slot on the waitlist for the next.
 
         Among the ready subqueues, a loser's turn would pass while the key is full, every time.
         """
         unserved = [head for head in heads if head.subqueue not in served]
-        # If a loser now waits for a key, the winners that have more jobs line up behind it.
+        # If a loser now waits for a key, the winners that have more jobs wait behind it.
         if sum(map(self._block_if_full, unserved)):
             for head in heads:
                 if head.subqueue in served and head.subqueue in self._backlog.heads:

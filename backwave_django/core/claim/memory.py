@@ -3,7 +3,8 @@
 A *level* is the jobs of one queue and priority, and a *subqueue* is those of them with the same
 share and limit keys. Jobs that have either are *keyed*. For each level, the pump keeps a *backlog*,
 with a *head* for each subqueue that has due jobs. A subqueue is *ready*, or *blocked* by a full
-key. In this module, a *line* is either a level's ready subqueues, or those that wait for one key.
+key. In this module, a *waitlist* is either a level's ready subqueues, or those that wait for one
+key.
 
 ``make_room`` drops the subqueues that are likely to start last, and a later scan finds them again.
 *Shelved* jobs are blocked ones that were taken out of the index that polls read; see ``queues``.
@@ -113,7 +114,7 @@ class ClaimCache:
 
 
 class _Candidate(NamedTuple):
-    """A subqueue that may be forgotten. ``place`` is its rank in its line, from 0."""
+    """A subqueue that may be forgotten. ``place`` is its rank in its waitlist, from 0."""
 
     #: Whether it is blocked, and when its key may open. The lowest value is the most urgent.
     urgency: tuple[bool, datetime]
@@ -127,8 +128,8 @@ class _Candidate(NamedTuple):
 def _forget_all_but(count: int, backlogs: Iterable[LevelBacklog], *, now: datetime) -> None:
     """Keep the ``count`` subqueues that are likely to start first.
 
-    A third of the room goes to the fronts of all lines, so that one long line cannot crowd out the
-    others. The rest goes to the lines that move soonest.
+    A third of the room goes to the fronts of all waitlists, so that one long waitlist cannot crowd
+    out the others. The rest goes to the waitlists that move soonest.
     """
     candidates = [each for backlog in backlogs for each in _iter_candidates(backlog, now=now)]
     candidates.sort(key=lambda each: (each.place, each.urgency, each.priority, each.first))
@@ -139,12 +140,12 @@ def _forget_all_but(count: int, backlogs: Iterable[LevelBacklog], *, now: dateti
 
 
 def _iter_candidates(backlog: LevelBacklog, *, now: datetime) -> Iterator[_Candidate]:
-    """Yield the keyed subqueues of a level, line by line. The plain subqueue is never forgotten.
+    """Yield the keyed subqueues of a level, by waitlist. The plain subqueue is never forgotten.
 
     A key without an opening time, such as one whose limit is 0, counts as the last to open.
     """
     never = datetime.max.replace(tzinfo=now.tzinfo)
-    # ``key`` is what a line waits for, and is ``None`` for the line of the ready subqueues.
+    # ``key`` is what a waitlist waits for, and is ``None`` for the waitlist of the ready subqueues.
     for key, order in ((None, backlog.ready), *backlog.blocked.items()):
         opens_at = now if key is None else backlog.openings.earliest_opening(key, now=now) or never
         for place, head in enumerate(_in_order_of_turns(order)):

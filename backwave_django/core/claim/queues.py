@@ -294,11 +294,11 @@ class QueueSearch:
     def _notice_freed_slots(self, *, has_lost_keys: bool) -> Collection[str]:
         """Return the keys of kept limits in which the store has found freed slots.
 
-        Under a kept limit, a job is the *holder* of a slot until it has finished, and a *sleeper*
-        while it is not running. A *slot key* is the key under which the holders are counted.
+        Under a kept limit, a job is the *keeper* of a slot until it has finished, and a *sleeper*
+        while it is not running. A *slot key* is the key under which the keepers are counted.
 
         If sleepers fill only a few keys, the search measures them all. If they fill many, or if the
-        pump has lost keys, each claim has the store look for holders that have ended.
+        pump has lost keys, each claim has the store look for keepers that have ended.
         """
         claim = self._claim
         memory = self._memory
@@ -310,7 +310,7 @@ class QueueSearch:
             for openings in timers:
                 for key in list(openings.keys_of_sleepers):
                     openings.recheck(key)
-        # Ended holders must not pile up either, or the first claims that need them would be slow.
+        # Ended keepers must not pile up either, or the first claims that need them would be slow.
         if not (are_many or has_lost_keys or claim.now >= memory.announce_at):
             return ()
         freed, has_more = claim.tables.announce_freed_slots()

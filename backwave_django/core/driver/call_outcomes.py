@@ -138,15 +138,16 @@ def repeat_for_each_job(call: LeasedJob, outcome: Outcome) -> list[Outcome]:
     """Return the leader's ``outcome`` for each job of its call. Only the leader has the log."""
     if not call.followers:
         return [outcome]
-    # The slice drops the two IDs. Most jobs of a batch pass through here, and ``_replace`` would
-    # take five times as long.
-    shared = _without_evidence(outcome)[2:]
-    copies = [Outcome._make((job.lease_id, job.job_id, *shared)) for job in call.followers]
-    if outcome.due_at == call.due_at:  # Each job keeps its own place in the queue.
-        copies = [
-            copy._replace(due_at=job.due_at)
-            for copy, job in zip(copies, call.followers, strict=True)
-        ]
+    # Most jobs of a batch pass through here, and ``_replace`` would take several times as long.
+    fields = _without_evidence(outcome)._asdict()
+    keeps_due_times = outcome.due_at == call.due_at  # Each job keeps its own place in the queue.
+    copies = []
+    for job in call.followers:
+        fields["lease_id"] = job.lease_id
+        fields["job_id"] = job.job_id
+        if keeps_due_times:
+            fields["due_at"] = job.due_at
+        copies.append(Outcome._make(fields.values()))
     return [_add_evidence_of_call(outcome, call, outcome), *copies]
 
 

@@ -160,7 +160,7 @@ class Driver:
     @property
     def ends_before_report(self) -> int:
         """How many more short jobs should end before the pump wakes to record their outcomes."""
-        return 0 if self.draining else self._slots.batching.jobs_left_before_report()
+        return 0 if self.draining else self._slots.short_jobs.jobs_left_before_report()
 
     @property
     def wake_at(self) -> datetime | None:
@@ -233,7 +233,7 @@ class Driver:
             case e.TrialsReturned():
                 return self._on_trials_returned(event.answer)
             case e.JobTypesMeasured(threads=threads):
-                self._slots.batching.threads = threads
+                self._slots.short_jobs.threads = threads
             case e.ProgressSaved(lease_id=lease_id, failure_counts=failure_counts):
                 self._slots.update_failure_counts(lease_id, failure_counts=failure_counts)
             case e.CallbacksBegan(lease_id=lease_id):
@@ -568,7 +568,7 @@ class Driver:
         if self._has_stopped:
             return ()
         self._maintenance.queue_due_commands(now=self._now)
-        self._slots.batching.update(self._held.running, self._held.buffered, now=self._now)
+        self._slots.short_jobs.update(self._held.running, self._held.buffered, now=self._now)
         if not self._in_flight.reserved:
             self._pacing.start_follow_up_poll(now=self._now, free=self._can_claim())
         commands = self._enforce_timeouts()
@@ -718,8 +718,8 @@ class Driver:
         """Yield each time at which a step has something to do, even if no event comes."""
         if self._slots.next_check_at is not None:
             yield self._slots.next_check_at
-        if self._slots.batching.until is not None:
-            yield self._slots.batching.until
+        if self._slots.short_jobs.until is not None:
+            yield self._slots.short_jobs.until
         if self._drain_ends_at is not None:
             yield from self._iter_drain_deadlines(self._drain_ends_at)
         can_ask = not (self._in_flight or self._contact.retry_at or self._has_released)

@@ -16,11 +16,11 @@ from backwave_django.core.bounds import MAX_BATCH, TIMEOUT_GRACE_PERIOD
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver import verdicts
-from backwave_django.core.driver.batching import ShortJobBatcher
 from backwave_django.core.driver.callbacks import CallbackWait
 from backwave_django.core.driver.calls import HeldCalls
 from backwave_django.core.driver.commands import CancelReason
 from backwave_django.core.driver.config import DriverConfig
+from backwave_django.core.driver.short_jobs import ShortJobTracker
 from backwave_django.core.lifecycle.checkpoints import FailureCounts
 from backwave_django.core.lifecycle.crashes import CrashSuspectTracker, ProcessKind
 from backwave_django.core.lifecycle.interruptions import NOT_BEGUN_FAILURE
@@ -63,8 +63,8 @@ class RunningAttempt(Struct):
 class WaitingSuspect(Struct):
     """A job that occupies a slot until its trial.
 
-    ``is_marked`` means that its lease records the wait, so the pump's death would not count as the
-    job's loss.
+    ``is_wait_recorded`` means that its lease records the wait, so the pump's death would not count
+    as the job's loss.
     """
 
     job: LeasedJob
@@ -73,7 +73,7 @@ class WaitingSuspect(Struct):
     #: What the claim has counted against normal rates.
     charges: tuple[Charge, ...]
     limits: TrialLimits = TrialLimits(at_once=1, processes=0)
-    is_marked: bool = False
+    is_wait_recorded: bool = False
 
 
 class WithheldOutcome(Struct):
@@ -254,7 +254,7 @@ class Slots:
         )
         self.next_check_at: datetime | None = None
         self.next_progress_at: datetime | None = None
-        self.batching = ShortJobBatcher(pool_size=config.pool_size)
+        self.short_jobs = ShortJobTracker(pool_size=config.pool_size)
 
     def configure(self, config: DriverConfig) -> None:
         """Use the job types of ``config`` from now on."""
@@ -277,8 +277,8 @@ class Slots:
         """Give each job a slot, and return the command that starts these jobs.
 
         Short jobs that mostly compute are *held back*: they have a slot, but wait for one of a few
-        threads; see ``batching``. The jobs whose leases are in ``start_immediately`` never are. The
-        suspects in ``without_process`` run where they would without their losses.
+        threads; see ``short_jobs``. The jobs whose leases are in ``start_immediately`` never are.
+        The suspects in ``without_process`` run where they would without their losses.
         """
         if not jobs:
             return ()
@@ -300,12 +300,12 @@ class Slots:
                     pooled.append(job.lease_id)
             else:
                 in_process.append(job)
-        self.batching.track_at_most_once_jobs(jobs)
+        self.short_jobs.track_at_most_once_jobs(jobs)
         may_wait = in_process
         if start_immediately:
             may_wait = [job for job in in_process if job.lease_id not in start_immediately]
         # This maps the lease of each held-back job to the number of threads that it may share.
-        held_back = self.batching.choose_thread_limits(may_wait, now=now)
+        held_back = self.short_jobs.choose_thread_limits(may_wait, now=now)
         # The timeout of a job with its own process starts later, with the ``AttemptBegan`` event.
         timed = self._start_or_defer_timeouts(in_process, held_back=held_back, now=now)
         return (
@@ -516,7 +516,7 @@ class Slots:
             self.next_check_at += delta
         if self.next_progress_at is not None:
             self.next_progress_at += delta
-        self.batching.until = None
+        self.short_jobs.until = None
         for withheld in self._held.withheld.values():
             withheld.until += delta
         self._held.callbacks.shift_deadlines(delta)

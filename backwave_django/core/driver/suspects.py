@@ -4,8 +4,8 @@ A suspect was running when a process died, and its next attempt is its *trial*. 
 a pump runs only a few trials at once. The more often a job was lost, the lower its ``at_once``.
 
 A pump has a fixed *room* for trials, which counts as 1. Each trial takes ``1 / at_once`` of it, so
-eight trials with ``at_once=8`` fill it, and so does one with ``at_once=1``. A suspect is *marked*
-once its lease says that it is only waiting. A *crowd* is too many suspects to try one by one.
+eight trials with ``at_once=8`` fill it, and so does one with ``at_once=1``. A *crowd* is too many
+suspects to try one by one.
 """
 
 from collections import Counter
@@ -105,7 +105,7 @@ class TrialScheduler:
             self.check_at = now
 
     def build_request(self, config: DriverConfig, *, now: datetime) -> tuple[StartTrials, ...]:
-        """Return the command that marks new suspects and starts the next ones, if there are any."""
+        """Return the command that records new waits and starts the next suspects, if any."""
         if now < self.check_at:
             return ()
         self.check_at = now + _CHECK_INTERVAL
@@ -113,17 +113,17 @@ class TrialScheduler:
         # A suspect may be both urgent and chosen, and must start only once.
         ready = {each.job.lease_id: each for each in (*self._find_urgent(now=now), *chosen)}
         starting = self._select_within_rates(ready.values(), now=now)
-        unmarked = [each for each in self._held.waiting.values() if not each.is_marked]
+        unrecorded = [each for each in self._held.waiting.values() if not each.is_wait_recorded]
         is_alone = any(suspect.limits.at_once == 1 for suspect in starting)
         request = TrialRequest(
             pump_id=config.pump_id,
             lease_duration=config.lease_duration,
-            waiting=self._held.calls.with_followers(each.job.lease_id for each in unmarked),
+            waiting=self._held.calls.with_followers(each.job.lease_id for each in unrecorded),
             starting=self._held.calls.with_followers(each.job.lease_id for each in starting),
             stage=TrialStage.RUNNING_ALONE if is_alone else TrialStage.RUNNING,
             windows=config.declared.windows,
         )
-        return (StartTrials(request=request),) if unmarked or starting else ()
+        return (StartTrials(request=request),) if unrecorded or starting else ()
 
     def record_result(
         self, request: TrialRequest, result: TrialResult, *, now: datetime
@@ -135,7 +135,7 @@ class TrialScheduler:
         """
         held = self._held
         for suspect in filter(None, map(held.waiting.get, request.waiting)):
-            suspect.is_marked = True
+            suspect.is_wait_recorded = True
         if result.refused:
             held.release_waiting(held.calls.find_leaders(result.refused), now=now)
             self.check_at = now

@@ -2,7 +2,7 @@
 
 A workflow is a named set of jobs, its *members*, which may depend on each other. All members are
 inserted together, and none is added later. The workflow's status follows from their states.
-``workflow_marks`` says what a cancellation or a restart forbids afterwards.
+``workflow_seals`` says what a cancellation or a restart forbids afterwards.
 """
 
 from collections.abc import Container, Iterable, Mapping, Sequence
@@ -98,12 +98,12 @@ class RetryScope(StrEnum):
 class StateAndCause(Struct, frozen=True):
     """The state of a workflow's job, and its cause if the job has ended.
 
-    ``ended_before_mark`` means that the job had already ended when its workflow was cancelled.
+    ``ended_before_seal`` means that the job had already ended when its workflow was cancelled.
     """
 
     state: JobState
     cause: Cause | None
-    ended_before_mark: bool = False
+    ended_before_seal: bool = False
 
 
 def is_retryable(member: StateAndCause) -> bool:
@@ -167,7 +167,7 @@ def select_jobs_to_retry(
 def _is_retried_in_any_scope(member: StateAndCause, *, is_cancelled: bool) -> bool:
     """Return whether a retry requeues a job regardless of its scope, if the parents allow that."""
     # What the workflow's cancellation has ended comes back, unless a newer job has replaced it.
-    if is_cancelled and member.state is JobState.CANCELLED and not member.ended_before_mark:
+    if is_cancelled and member.state is JobState.CANCELLED and not member.ended_before_seal:
         return member.cause is not Cause.SUPERSEDED
     return is_retryable(member)
 
@@ -228,7 +228,7 @@ def has_step_cancelled_by_itself(members: Iterable[StateAndCause]) -> bool:
 
     A retry leaves such a job alone, so only its own requeue brings it back.
     """
-    return any(member.ended_before_mark and member.cause is Cause.OPERATOR for member in members)
+    return any(member.ended_before_seal and member.cause is Cause.OPERATOR for member in members)
 
 
 def nothing_to_retry_message(

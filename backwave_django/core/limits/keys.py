@@ -12,17 +12,12 @@ key, the longest declared pattern. Declared limits have no rows, because enqueue
 write those rows, and web requests could then deadlock.
 
 A rate is strict if any rate that it overrides is, so that nobody breaks a quota by accident.
-
-Several limit keys of one job are stored *joined*: ``backwave.keys|NUMBER|stripe|customer:7|``.
-``NUMBER`` is a checksum of the first keys. It is part of the stored format, and makes jobs with the
-same first keys sort together. With one column for all keys, schedules, workflows, leases and
-indexes need nothing more for several keys. The price is that the keys must be short, and that
-counting one reads all running jobs with several.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property, lru_cache
-from typing import Final, NamedTuple, TypedDict
+from itertools import pairwise
+from typing import Final, NamedTuple, Self, TypedDict
 from urllib.parse import unquote
 from zlib import crc32
 
@@ -43,14 +38,60 @@ _JOINED_KEYS_PREFIX: Final = "backwave.keys|"
 #: In each collation, all joined keys lie between these two strings.
 JOINED_KEYS_RANGE: Final = ("backwave.keys", "backwave.keyt")
 
-#: In a joined key, this follows the key of a kept limit (``until="finished"``) in which the job has
-#: no slot yet; see ``kept``. No escaped key can look like it.
-SLOT_MARK: Final = "%slot"
+#: In a joined key, this follows each key whose slot the job requests. No escaped key looks like it.
+_SLOT_REQUEST: Final = "%slot"
 _SLOT_KEY_PREFIX: Final = "backwave.slot|"
 
 #: The scope of a row: one key, or all keys that match a pattern.
 OPERATOR_SOURCE: Final = "operator"
 PATTERN_SOURCE: Final = "pattern"
+
+
+class StoredLimitKey(NamedTuple):
+    """A job's limit keys, parsed from the one string in its ``limit_key`` column.
+
+    A single key is stored as it is. Several are stored *joined*, and so is one whose slot the job
+    requests: ``backwave.keys|CHECKSUM|stripe|exports:7|%slot|``. With one column for all keys,
+    schedules, workflows, leases and indexes need nothing more for several keys. The price is that
+    the keys must be short, and that counting one reads all running jobs with several.
+
+    - ``checksum`` stands for the first keys, and makes jobs that have the same ones sort together.
+    - ``requested_slots`` are those of the ``keys`` in which the job has yet to get its slot of a
+      kept limit; see ``kept``.
+    """
+
+    keys: tuple[str, ...]
+    checksum: str
+    requested_slots: tuple[str, ...] = ()
+
+    @classmethod
+    def from_keys(cls, keys: Sequence[str], *, common: int = 1) -> Self:
+        """Combine distinct keys, so that the stored form sorts by the first ``common`` of them."""
+        checksum = crc32("\0".join(keys[:common]).encode())
+        return cls(tuple(keys), f"{checksum:010}")
+
+    def encode(self) -> str:
+        """Return the stored form."""
+        if len(self.keys) == 1 and not self.requested_slots and not is_joined_key(self.keys[0]):
+            return self.keys[0]
+        fields = [self.checksum]
+        for key in self.keys:
+            fields.append(_escape_key(key))
+            if key in self.requested_slots:
+                fields.append(_SLOT_REQUEST)
+        return f"{_JOINED_KEYS_PREFIX}{'|'.join(fields)}|"
+
+    @classmethod
+    @lru_cache(maxsize=4_096)
+    def decode(cls, text: str) -> Self:
+        """Parse a stored key."""
+        if not is_joined_key(text):
+            return cls.from_keys([text])
+        checksum, _, rest = text.removeprefix(_JOINED_KEYS_PREFIX).partition("|")
+        *fields, _after_last_separator = rest.split("|")
+        keys = tuple(unquote(field) for field in fields if field != _SLOT_REQUEST)
+        requested = tuple(unquote(key) for key, after in pairwise(fields) if after == _SLOT_REQUEST)
+        return cls(keys, checksum, requested)
 
 
 class LimitSpec(NamedTuple):
@@ -151,7 +192,7 @@ class DeclaredLimits(Struct, frozen=True):
 
 def resolve_limit(key: str, *, chosen: LimitTable, declared: LimitTable) -> EffectiveLimit:
     """Return the limit that applies to ``key``, from the operators' and the declared limits."""
-    # A slot key counts the holders of a kept limit. It has that limit's number, but no rate.
+    # A slot key counts the keepers of a kept limit. It has that limit's number, but no rate.
     if (kept_key := parse_slot_key(key)) is not None:
         if not declared.is_kept(kept_key):
             return EffectiveLimit(UNLIMITED, None, None)
@@ -217,16 +258,9 @@ def queue_and_limit_keys(queue: str, limit_key: str | None) -> tuple[str, ...]:
 
 def join_keys(keys: Sequence[str], *, common: int = 1) -> str | None:
     """Join a job's limit keys into one string, which sorts by the first ``common`` of them."""
-    keys = tuple(dict.fromkeys(keys))
-    if len(keys) < 2 and not any(map(is_joined_key, keys)):  # noqa: PLR2004 - One key stays as it is.
-        return keys[0] if keys else None
-    return join_as_several(keys, common=common)
-
-
-def join_as_several(keys: Sequence[str], *, common: int = 1) -> str:
-    """Return the joined form of ``keys``, even if there is only one."""
-    checksum = crc32("\0".join(keys[:common]).encode())
-    return f"{_JOINED_KEYS_PREFIX}{checksum:010}|{'|'.join(map(escape_key, keys))}|"
+    if not keys:
+        return None
+    return StoredLimitKey.from_keys(tuple(dict.fromkeys(keys)), common=common).encode()
 
 
 def is_joined_key(stored: str) -> bool:
@@ -234,16 +268,17 @@ def is_joined_key(stored: str) -> bool:
     return stored.startswith(_JOINED_KEYS_PREFIX)
 
 
-@lru_cache(maxsize=4_096)
 def split_keys(stored: str) -> tuple[str, ...]:
     """Return the separate limit keys in a stored string, which may join several of them."""
-    if not is_joined_key(stored):
-        return (stored,)
-    # The slice drops the prefix, the checksum, and the empty string after the last separator.
-    return tuple(unquote(part) for part in stored.split("|")[2:-1] if part != SLOT_MARK)
+    return StoredLimitKey.decode(stored).keys if is_joined_key(stored) else (stored,)
 
 
-def escape_key(key: str) -> str:
+def joined_key_fragment(key: str) -> str:
+    """Return the text by which SQL finds the joined keys that contain ``key``."""
+    return f"|{_escape_key(key)}|"
+
+
+def _escape_key(key: str) -> str:
     """Escape the separator ``|`` in a key that is to be joined with others."""
     return key.replace("%", "%25").replace("|", "%7C")
 

@@ -75,20 +75,22 @@ def plan_reservations(
             elif current.until <= start_at + ttl * 2 / 3:
                 # A third of the reservation's time has passed, so it is renewed.
                 reset_keys = _keys_that_reset_wait_time(waiter, capacities)
-                holder = _reset_wait_time(current.waiter, reset_keys, last_used)
-                changes[key] = Reservation(_inherit_wait_time(waiter, holder), start_at + ttl)
+                reserver = _reset_wait_time(current.waiter, reset_keys, last_used)
+                changes[key] = Reservation(_inherit_wait_time(waiter, reserver), start_at + ttl)
     return changes
 
 
-def _inherit_wait_time(waiter: BlockedSubqueue, holder: BlockedSubqueue | None) -> BlockedSubqueue:
-    """Return ``waiter`` with the wait time of the slot's ``holder``, if both are in one queue.
+def _inherit_wait_time(
+    waiter: BlockedSubqueue, reserver: BlockedSubqueue | None
+) -> BlockedSubqueue:
+    """Return ``waiter`` with the wait time of the slot's ``reserver``, if both are in one queue.
 
     An urgent job takes the slot from an older one of its queue. If it then lost the slot to another
     queue, the older job would win it back, and the three would pass it around at each poll.
     """
-    if holder is None or holder.subqueue.queue != waiter.subqueue.queue:
+    if reserver is None or reserver.subqueue.queue != waiter.subqueue.queue:
         return waiter
-    return waiter._replace(since=min(waiter.since, holder.since))
+    return waiter._replace(since=min(waiter.since, reserver.since))
 
 
 def _keys_that_reset_wait_time(

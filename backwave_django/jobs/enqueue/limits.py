@@ -20,7 +20,7 @@ from backwave_django.core.bounds import (
 )
 from backwave_django.core.durations import Duration, as_duration
 from backwave_django.core.errors import InvalidOption
-from backwave_django.core.limits.kept import add_slot_mark
+from backwave_django.core.limits.kept import add_slot_request
 from backwave_django.core.limits.keys import (
     LimitSpec,
     is_pattern,
@@ -237,11 +237,10 @@ def join_limit_keys(keys: Iterable[tuple[Limit, str | None]]) -> str | None:
     # Jobs that have the same first ``common`` keys sort together in the index. Those are the fixed
     # keys, or the first key if none is fixed.
     stored = join_keys(ordered_keys, common=len(fixed_keys) or 1)
-    # The key of an ``until="finished"`` limit gets a suffix, which tells the claim that the job has
-    # yet to take its slot.
+    # A slot request tells the claim that the job has yet to take its slot of a kept limit.
     for limit, key in keys:
         if stored is not None and key is not None and is_kept(limit):
-            stored = add_slot_mark(stored, key)
+            stored = add_slot_request(stored, key)
     if stored is not None and (excess := len(stored) - MAX_LIMIT_KEY_CHARS) > 0:
         total_chars = sum(map(len, ordered_keys))
         hint = (

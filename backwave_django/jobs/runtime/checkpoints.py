@@ -320,7 +320,7 @@ class AttemptCheckpoints:
     def take(self, key: str) -> StoredCheckpoint | None:
         """Return the value that an earlier attempt saved under ``key``, or ``None``.
 
-        Its ``version`` is that of the job type, without the offset that marks typed values in the
+        Its ``version`` is that of the job type, without the offset that flags typed values in the
         table. If that is newer than this process's code, the attempt ends.
         """
         if (saved := self.saved.take(key)) is None:
@@ -383,13 +383,13 @@ class AttemptCheckpoints:
         self.ending_error = error
         return error
 
-    def queue_markers(self, marks: Iterable[Checkpoint]) -> None:
+    def queue_markers(self, markers: Iterable[Checkpoint]) -> None:
         """Queue marker rows, which the next save writes.
 
-        Markers are bookkeeping for replays. It must be possible to iterate over ``marks`` more than
-        once.
+        Markers are bookkeeping for replays. It must be possible to iterate over ``markers`` more
+        than once.
         """
-        self._queued_markers.append(marks)
+        self._queued_markers.append(markers)
 
     def queue_step_error(self, exception: Checkpoint) -> None:
         """Queue the exception of a remembered call.

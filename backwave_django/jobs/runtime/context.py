@@ -44,7 +44,6 @@ from backwave_django.jobs.runtime.ancestors import Ancestor, JobAncestors, JobTy
 from backwave_django.jobs.runtime.cancellation import AttemptSignals
 from backwave_django.jobs.tags import RERUN_OF_TAG, TagValue, encode_tags, validate_tags
 from backwave_django.logs import current_job_context, current_job_log
-lazy from backwave_django.jobs.runtime.calls import RememberedCall
 lazy from backwave_django.jobs.runtime.checkpoints import AttemptCheckpoints
 lazy from backwave_django.jobs.runtime.durable.steps import DurableSteps
 lazy from backwave_django.jobs.runtime.durable.waits import (
@@ -53,6 +52,7 @@ lazy from backwave_django.jobs.runtime.durable.waits import (
     PendingWait,
 )
 lazy from backwave_django.jobs.runtime.progress import AttemptProgress, SendProgress
+lazy from backwave_django.jobs.runtime.remembered_calls import RememberedCall
 
 
 class Throttle(Protocol):

@@ -2,8 +2,7 @@
 
 ``StallDetector`` uses this to find stalled queues, and to count the slots that a queue could use.
 
-Due jobs are read in *groups*, each of which has the jobs of one queue and limit key. These are not
-worker groups. Under a *kept* limit, a job keeps its slot from its first start until it has
+ Under a *kept* limit, a job keeps its slot from its first start until it has
 finished, even while it waits. So all its slots can be taken although no job is running.
 """
 
@@ -15,7 +14,7 @@ from math import ceil
 from typing import Final, NamedTuple
 
 from backwave_django.core.bounds import MAX_BATCH
-from backwave_django.core.limits.kept import keys_needed_to_start, list_marked_keys
+from backwave_django.core.limits.kept import keys_needed_to_start, list_requested_slots
 from backwave_django.core.limits.keys import job_limit_keys, slot_key
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.models.queue import JobTypePause
@@ -38,7 +37,7 @@ from backwave_django.store.sql.statements import Statement
 _MAX_LIMIT_KEYS_PER_QUEUE: Final = 200
 
 
-class DueJobGroup(NamedTuple):
+class DueJobTally(NamedTuple):
     """A summary of the due jobs of one queue that have the same limit key, or no key.
 
     ``due_at`` is when the longest wait began, and ``wire_name`` is the type of any one job.
@@ -66,10 +65,10 @@ class DueJobGroup(NamedTuple):
         return self.jobs - self.batch_jobs + calls
 
 
-class GroupWithLimits(NamedTuple):
-    """A group of due jobs, with the limits of its keys, and its blockers other than its queue's."""
+class TallyWithLimits(NamedTuple):
+    """A tally of due jobs, with the limits of its keys, and its blockers other than its queue's."""
 
-    group: DueJobGroup
+    tally: DueJobTally
     limits: Sequence[LimitView]
     blockers: Sequence[Blocker]
 
@@ -81,8 +80,8 @@ class GroupWithLimits(NamedTuple):
     @property
     def kept_limits(self) -> list[LimitView]:
         """The kept limits of which these jobs need a slot, because they don't keep one yet."""
-        marked = list_marked_keys(self.group.limit_key)
-        return [limit for limit in self.limits if limit.kept is not None and limit.key in marked]
+        requested = list_requested_slots(self.tally.limit_key)
+        return [limit for limit in self.limits if limit.kept is not None and limit.key in requested]
 
     @property
     def waits_indefinitely(self) -> bool:
@@ -97,8 +96,8 @@ class GroupWithLimits(NamedTuple):
         )
 
 
-def _due_job_groups_sql(number: int, *, is_keyed: bool, condition: str = "") -> str:
-    """Return SQL that groups up to ``COUNT_LIMIT`` due jobs of one queue by limit key.
+def _due_job_tallies_sql(number: int, *, is_keyed: bool, condition: str = "") -> str:
+    """Return SQL that tallies up to ``COUNT_LIMIT`` due jobs of one queue by limit key.
 
     One statement reads several queues, so ``number`` is appended to the names of its parameters.
     """
@@ -129,21 +128,21 @@ def _due_job_groups_sql(number: int, *, is_keyed: bool, condition: str = "") -> 
 
 
 @cache
-def _build_due_job_groups_query(queue_count: int) -> Statement[DueJobGroup]:
-    """Build the statement that reads the longest waiting groups of ``queue_count`` queues."""
+def _build_due_job_tallies_query(queue_count: int) -> Statement[DueJobTally]:
+    """Build the statement that reads the longest waiting tallies of ``queue_count`` queues."""
     parts = (
-        f"SELECT * FROM ({_due_job_groups_sql(number, is_keyed=is_keyed)}"  # noqa: S608 - constants
+        f"SELECT * FROM ({_due_job_tallies_sql(number, is_keyed=is_keyed)}"  # noqa: S608 - constants
         f" ORDER BY min(due_at) LIMIT {_MAX_LIMIT_KEYS_PER_QUEUE}) AS lanes"
         for number in range(queue_count)
         for is_keyed in (False, True)
     )
-    return Statement(" UNION ALL ".join(parts), DueJobGroup)
+    return Statement(" UNION ALL ".join(parts), DueJobTally)
 
 
-_SELECT_GROUPS_AFTER_KEY: Final = Statement(
-    _due_job_groups_sql(0, is_keyed=True, condition="AND limit_key > %(after)s")
+_SELECT_TALLIES_AFTER_KEY: Final = Statement(
+    _due_job_tallies_sql(0, is_keyed=True, condition="AND limit_key > %(after)s")
     + " ORDER BY limit_key",
-    DueJobGroup,
+    DueJobTally,
 )
 
 
@@ -156,24 +155,24 @@ class DueJobReader:
 
     def count_startable_jobs(self, views: Sequence[QueueView]) -> Iterator[tuple[str, int]]:
         """Yield each queue's name, and how many of its due jobs fit under their keys' limits."""
-        for view, first_groups in self.read_first_groups(views, include_resumed=True):
-            job_groups = first_groups
+        for view, first_tallies in self.read_first_tallies(views, include_resumed=True):
+            job_tallies = first_tallies
             # Jobs that cannot start at all may have filled the first read, and hide others.
-            if any(each.is_stopped for each in first_groups):
-                groups = self.iter_all_groups(
-                    view, first_groups, due_by=self._clock, include_resumed=True
+            if any(each.is_stopped for each in first_tallies):
+                tallies = self.iter_all_tallies(
+                    view, first_tallies, due_by=self._clock, include_resumed=True
                 )
-                job_groups = list(_take_up_to_count_limit(groups))
-            # Due jobs that are in none of the groups that were read count as startable.
+                job_tallies = list(_take_up_to_count_limit(tallies))
+            # Due jobs that are in none of the tallies that were read count as startable.
             unread_count = max(
-                view.counts.due.number - sum(each.group.jobs for each in job_groups), 0
+                view.counts.due.number - sum(each.tally.jobs for each in job_tallies), 0
             )
-            yield view.name, unread_count + _count_jobs_within_limits(job_groups)
+            yield view.name, unread_count + _count_jobs_within_limits(job_tallies)
 
-    def read_first_groups(
+    def read_first_tallies(
         self, views: Sequence[QueueView], *, include_resumed: bool = False
-    ) -> Iterator[tuple[QueueView, Sequence[GroupWithLimits]]]:
-        """Yield each queue with its first due jobs, grouped by limit key.
+    ) -> Iterator[tuple[QueueView, Sequence[TallyWithLimits]]]:
+        """Yield each queue with its first due jobs, tallied by limit key.
 
         The jobs of paused types are left out. A type that was resumed within the queue's maximum
         wait still has the backlog of its pause, which is no stall. So its jobs are left out too,
@@ -181,49 +180,51 @@ class DueJobReader:
         """
         # SQLite limits the number of parts in a statement.
         for start in range(0, len(views), MAX_QUEUES):
-            batch = views[start : start + MAX_QUEUES]
-            yield from self._read_first_groups_of_batch(batch, include_resumed=include_resumed)
+            some_views = views[start : start + MAX_QUEUES]
+            yield from self._fetch_first_tallies(some_views, include_resumed=include_resumed)
 
-    def _read_first_groups_of_batch(
+    def _fetch_first_tallies(
         self, views: Sequence[QueueView], *, include_resumed: bool
-    ) -> Iterator[tuple[QueueView, Sequence[GroupWithLimits]]]:
+    ) -> Iterator[tuple[QueueView, Sequence[TallyWithLimits]]]:
         parameters = self._build_parameters(views, include_resumed=include_resumed)
-        groups = default_store().executor.fetch(_build_due_job_groups_query(len(views)), parameters)
-        groups_with_limits = self._add_limits_and_blockers(groups)
+        tallies = default_store().executor.fetch(
+            _build_due_job_tallies_query(len(views)), parameters
+        )
+        tallies_with_limits = self._add_limits_and_blockers(tallies)
         for view in views:
-            yield view, [each for each in groups_with_limits if each.group.queue == view.name]
+            yield view, [each for each in tallies_with_limits if each.tally.queue == view.name]
 
-    def iter_all_groups(
+    def iter_all_tallies(
         self,
         view: QueueView,
-        first_groups: Sequence[GroupWithLimits],
+        first_tallies: Sequence[TallyWithLimits],
         *,
         due_by: datetime,
         include_resumed: bool = False,
-    ) -> Iterator[GroupWithLimits]:
-        """Yield a queue's groups, without missing any key that has a job due by ``due_by``.
+    ) -> Iterator[TallyWithLimits]:
+        """Yield a queue's tallies, without missing any key that has a job due by ``due_by``.
 
-        If ``first_groups`` may lack some, this reads up to ``COUNT_LIMIT`` such jobs of each key.
+        If ``first_tallies`` may lack some, this reads up to ``COUNT_LIMIT`` such jobs of each key.
         So the health check takes longer the more keys have overdue jobs.
         """
         # The first read was cut short if the queue has too many due jobs, or too many keys.
-        is_complete = not view.counts.due.more and len(first_groups) < _MAX_LIMIT_KEYS_PER_QUEUE
+        is_complete = not view.counts.due.more and len(first_tallies) < _MAX_LIMIT_KEYS_PER_QUEUE
         if is_complete:
-            yield from first_groups
+            yield from first_tallies
             return
-        # Keep the one group without a key, and read the others again, a page of keys at a time.
-        yield from (each for each in first_groups if each.group.limit_key is None)
+        # Keep the one tally without a key, and read the others again, a page of keys at a time.
+        yield from (each for each in first_tallies if each.tally.limit_key is None)
         parameters = self._build_parameters([view], include_resumed=include_resumed)
         parameters |= {"now": due_by, "after": ""}
         has_more = True
         while has_more and (
-            page := default_store().executor.fetch(_SELECT_GROUPS_AFTER_KEY, parameters)
+            page := default_store().executor.fetch(_SELECT_TALLIES_AFTER_KEY, parameters)
         ):
-            has_more = sum(group.jobs for group in page) >= COUNT_LIMIT
+            has_more = sum(tally.jobs for tally in page) >= COUNT_LIMIT
             if has_more and len(page) > 1:
                 page.pop()  # Its oldest job may be past the page's end, so the next page reads it.
             parameters["after"] = page[-1].limit_key
-            page.sort(key=lambda group: group.due_at)
+            page.sort(key=lambda tally: tally.due_at)
             for start in range(0, len(page), MAX_BATCH):
                 yield from self._add_limits_and_blockers(page[start : start + MAX_BATCH])
 
@@ -238,8 +239,8 @@ class DueJobReader:
             parameters[f"paused{number}"] = self._find_types_paused_after(since)
         return parameters
 
-    def _add_limits_and_blockers(self, job_groups: Sequence[DueJobGroup]) -> list[GroupWithLimits]:
-        all_keys = {key for group in job_groups for key in job_limit_keys(group.limit_key)}
+    def _add_limits_and_blockers(self, job_tallies: Sequence[DueJobTally]) -> list[TallyWithLimits]:
+        all_keys = {key for tally in job_tallies for key in job_limit_keys(tally.limit_key)}
         limits: Mapping[str, LimitView] = {}
         if all_keys:
             # The leases of dead pumps fill a limit too, but the wait that they cause must count as
@@ -251,16 +252,16 @@ class DueJobReader:
             limits = {key: view._replace(running=running[key]) for key, view in stored.items()}
         # The query has left out the jobs of paused types.
         finder = BlockerFinder(clock=self._clock, limits=limits, paused={})
-        groups_with_limits = []
-        for group in job_groups:
-            keys = job_limit_keys(group.limit_key)
+        tallies_with_limits = []
+        for tally in job_tallies:
+            keys = job_limit_keys(tally.limit_key)
             blockers = list(
-                finder.find(wire_name=group.wire_name, keys=keys_needed_to_start(group.limit_key))
+                finder.find(wire_name=tally.wire_name, keys=keys_needed_to_start(tally.limit_key))
             )
-            groups_with_limits.append(
-                GroupWithLimits(group, [limits[key] for key in keys], blockers)
+            tallies_with_limits.append(
+                TallyWithLimits(tally, [limits[key] for key in keys], blockers)
             )
-        return groups_with_limits
+        return tallies_with_limits
 
     def _find_types_paused_after(self, since: datetime) -> list[str]:
         pauses = self._job_type_pauses.items()
@@ -271,23 +272,23 @@ class DueJobReader:
         return paused_types(clock=get_lookback_start(self._clock))
 
 
-def _take_up_to_count_limit(job_groups: Iterable[GroupWithLimits]) -> Iterator[GroupWithLimits]:
-    """Yield groups until they have ``COUNT_LIMIT`` jobs, besides those that wait indefinitely."""
+def _take_up_to_count_limit(job_tallies: Iterable[TallyWithLimits]) -> Iterator[TallyWithLimits]:
+    """Yield tallies until they have ``COUNT_LIMIT`` jobs, besides those that wait indefinitely."""
     jobs_left = COUNT_LIMIT
-    for each in job_groups:
+    for each in job_tallies:
         yield each
-        jobs_left -= 0 if each.waits_indefinitely else each.group.jobs
+        jobs_left -= 0 if each.waits_indefinitely else each.tally.jobs
         if jobs_left <= 0:
             return
 
 
-def _count_jobs_within_limits(job_groups: Iterable[GroupWithLimits]) -> int:
+def _count_jobs_within_limits(job_tallies: Iterable[TallyWithLimits]) -> int:
     """Return how many calls of the due jobs could start together under the holds and limits."""
-    # The starts that earlier groups have used, by key. Groups can have a limit key in common.
+    # The starts that earlier tallies have used, by key. Tallies can have a limit key in common.
     taken: Counter[str] = Counter()
     total = 0
-    for job_group in job_groups:
-        group, limits, blockers = job_group
+    for job_tally in job_tallies:
+        tally, limits, blockers = job_tally
         if any(each.kind is BlockerKind.HOLD for each in blockers):
             continue
         free_slots = [
@@ -304,10 +305,10 @@ def _count_jobs_within_limits(job_groups: Iterable[GroupWithLimits]) -> int:
         # counted under a key of their own, apart from the running jobs.
         unkept_slots = {
             slot_key(limit.key): (limit.number or 0) - (limit.kept or 0)
-            for limit in job_group.kept_limits
+            for limit in job_tally.kept_limits
         }
         free_slots += [slots - taken[key] for key, slots in unkept_slots.items()]
-        count = max(0, min([group.estimate_calls(), *free_slots, *starts_under_rates]))
+        count = max(0, min([tally.estimate_calls(), *free_slots, *starts_under_rates]))
         taken.update(dict.fromkeys(unkept_slots, count))
         taken.update({limit.key: count for limit in limits})
         total += count

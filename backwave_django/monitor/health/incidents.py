@@ -155,7 +155,7 @@ class _AlertClassifier:
     @cached_property
     def _types_blocking_queue(self) -> Mapping[str, Collection[str]]:
         stalls = StallDetector(self._queues, self._pumps, clock=self._clock).find_stalled_queues()
-        return {stall.queue.name: job_names_by_frequency(stall.holders) for stall in stalls}
+        return {stall.queue.name: job_names_by_frequency(stall.occupants) for stall in stalls}
 
     @cached_property
     def _unroutable_types_by_queue(self) -> Mapping[str, Collection[str]]:

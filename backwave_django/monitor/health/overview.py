@@ -36,7 +36,7 @@ from backwave_django.monitor.stats.counts import CappedCount, count_jobs_by_stat
 
 #: The maximum number of rows in each list of the overview.
 MAX_ROWS_PER_LIST: Final = 5
-#: The number of recent operator actions that are searched for the chart's marks.
+#: The number of recent operator actions that are searched for the chart's markers.
 MAX_ACTIONS: Final = 50
 #: The number of a failure's newest jobs among which its alert quotes the most common message.
 _JOBS_PER_MESSAGE: Final = 20
@@ -60,7 +60,7 @@ class SystemOverview(NamedTuple):
     outages: Sequence[LimitOutage]
     counts: Mapping[JobState, CappedCount]
     activity: AttemptHistory
-    marks: Sequence[ChartMarker]
+    markers: Sequence[ChartMarker]
     due: CappedCount
     oldest_due: datetime | None
     #: The jobs whose last attempt failed, and that will run again or are running.
@@ -108,7 +108,7 @@ def read_overview(
         outages=outages,
         counts=counts,
         activity=activity,
-        marks=markers[-MAX_ROWS_PER_LIST:],
+        markers=markers[-MAX_ROWS_PER_LIST:],
         due=_add_counts([view.counts.due for view in inputs.queues]),
         retrying=_add_counts([row.retrying for row in inputs.failing]),
         error_messages=_read_error_messages(problems, inputs.failing) if sensitive else {},

@@ -2,11 +2,11 @@
 
 A queue is stalled if its jobs have waited too long. Jobs that a pause, a window, a limit or a hold
 blocks do not count. The exception is a *kept* limit, under which a job keeps its slot until it has
-finished, even while it waits: if those jobs, its *holders*, are stuck, that is a stall. Each queue
+finished, even while it waits: if those jobs, its *keepers*, are stuck, that is a stall. Each queue
 is reported at most once. Most data is read only after some job has waited or run for a long time.
 
 ``running_jobs`` finds the *hung* jobs, which have shown no progress for too long. ``due_jobs``
-reads the waiting ones, in *groups* by queue and limit key. Start with ``find_stalled_queues``.
+reads the waiting ones, in *tallies* by queue and limit key. Start with ``find_stalled_queues``.
 """
 
 from collections import Counter
@@ -25,7 +25,7 @@ from backwave_django.core.limits.keys import is_pattern, job_limit_keys
 from backwave_django.core.limits.rates import Rate
 from backwave_django.core.limits.windows import Window, parse_stored_window
 from backwave_django.models import AttemptCount, OperatorAction
-from backwave_django.monitor.health.due_jobs import DueJobGroup, DueJobReader, GroupWithLimits
+from backwave_django.monitor.health.due_jobs import DueJobReader, DueJobTally, TallyWithLimits
 from backwave_django.monitor.health.running_jobs import RunningJob, RunningJobReader
 from backwave_django.monitor.health.stall_thresholds import (
     DEFAULT_STALL_THRESHOLD,
@@ -43,7 +43,7 @@ class StallCause(Enum):
 
     #: Hung jobs hold all slots, or the whole capacity of a limit.
     HUNG = auto()
-    #: The holders of a kept limit will not free a slot by themselves; see ``stuck_keys``.
+    #: The keepers of a kept limit will not free a slot by themselves; see ``stuck_keys``.
     STUCK = auto()
     #: The pumps have been busy with other queues.
     STARVED = auto()
@@ -56,14 +56,14 @@ class StallCause(Enum):
 class QueueStall(NamedTuple):
     """A queue whose due jobs have waited too long.
 
-    ``holders`` are the running jobs that block them.
+    ``occupants`` are the running jobs that block them.
     """
 
     queue: QueueView
     cause: StallCause
     waited: timedelta
-    holders: Sequence[RunningJob]
-    #: The limit key whose holders are stuck.
+    occupants: Sequence[RunningJob]
+    #: The limit key whose keepers are stuck.
     key: str = ""
 
 
@@ -100,15 +100,15 @@ class StallDetector:
     def find_stalled_queues(self) -> Iterator[QueueStall]:
         """Yield a ``QueueStall`` for each queue that has pumps, but whose jobs wait too long."""
         candidates = [view for view in self._queues if self._may_be_stalled(view)]
-        for view, first_groups in self._due.read_first_groups(candidates):
+        for view, first_tallies in self._due.read_first_tallies(candidates):
             due_by = self._clock - _get_max_wait(view)
-            job_groups = list(self._due.iter_all_groups(view, first_groups, due_by=due_by))
+            job_tallies = list(self._due.iter_all_tallies(view, first_tallies, due_by=due_by))
             # The specific causes come first, because the last check takes any full limit for an
             # explanation, even if hung or stuck jobs fill it.
             stall = (
-                self._find_stall_from_hung_jobs(view, job_groups)
-                or self._find_stall_from_stuck_key(view, job_groups)
-                or self._find_stall_from_other_causes(view, job_groups)
+                self._find_stall_from_hung_jobs(view, job_tallies)
+                or self._find_stall_from_stuck_key(view, job_tallies)
+                or self._find_stall_from_other_causes(view, job_tallies)
             )
             if stall:
                 yield stall
@@ -124,7 +124,7 @@ class StallDetector:
         return self._clock - oldest > worth_checking_after or view.counts.due.more
 
     def _find_stall_from_hung_jobs(
-        self, view: QueueView, job_groups: Sequence[GroupWithLimits]
+        self, view: QueueView, job_tallies: Sequence[TallyWithLimits]
     ) -> QueueStall | None:
         """Return the queue's stall if hung jobs cause it, or ``None``.
 
@@ -138,10 +138,10 @@ class StallDetector:
         has_no_slot = all(hung_counts[pump] >= size for pump, size in slots_by_pump.items())
         hung_in_queue = [job for job in self.hung_jobs if job.queue == view.name]
         max_wait = _get_max_wait(view)
-        for group, limits, blockers in job_groups:
+        for tally, limits, blockers in job_tallies:
             # A hold or a rate, for example, would block these jobs even if the hung ones ended.
             is_blocked_anyway = any(not blocker.is_busy for blocker in blockers)
-            waited = self._wait_duration(group)
+            waited = self._wait_duration(tally)
             if is_blocked_anyway or waited <= max_wait:
                 continue
             # Hung jobs may fill the pumps' slots, the queue's limit, or the limit of a key.
@@ -158,14 +158,14 @@ class StallDetector:
         return None
 
     def _find_stall_from_stuck_key(
-        self, view: QueueView, job_groups: Sequence[GroupWithLimits]
+        self, view: QueueView, job_tallies: Sequence[TallyWithLimits]
     ) -> QueueStall | None:
-        """Return the queue's stall if its jobs wait for the slots of stuck holders, or ``None``."""
+        """Return the queue's stall if its jobs wait for the slots of stuck keepers, or ``None``."""
         max_wait = _get_max_wait(view)
         waits = {
-            limit.key: self._wait_duration(each.group)
-            for each in job_groups
-            if self._wait_duration(each.group) > max_wait
+            limit.key: self._wait_duration(each.tally)
+            for each in job_tallies
+            if self._wait_duration(each.tally) > max_wait
             for limit in each.kept_limits
             if limit.are_all_slots_kept and limit.number
         }
@@ -176,7 +176,7 @@ class StallDetector:
         return None if key is None else QueueStall(view, StallCause.STUCK, waits[key], (), key)
 
     def _find_stall_from_other_causes(
-        self, view: QueueView, job_groups: Sequence[GroupWithLimits]
+        self, view: QueueView, job_tallies: Sequence[TallyWithLimits]
     ) -> QueueStall | None:
         """Return the queue's stall if its due jobs have waited too long, or ``None``.
 
@@ -188,14 +188,14 @@ class StallDetector:
         - ``UNCLAIMED``: its pumps do call the database. If none does, nothing is reported here.
         """
         slots_by_pump = {pump_view.pump.pk: pump_view.pump.pool_size for pump_view in view.pumps}
-        holders = [job for job in self.running_jobs if job.pump_id in slots_by_pump]
-        is_full = len(holders) >= sum(slots_by_pump.values())
+        occupants = [job for job in self.running_jobs if job.pump_id in slots_by_pump]
+        is_full = len(occupants) >= sum(slots_by_pump.values())
         max_wait = _get_max_wait(view)
         idle_after = max(max_wait, DEFAULT_STALL_THRESHOLD)
         is_idle = not self._has_run_jobs_recently(view, within=idle_after)
         unexplained_waits = (
-            self._wait_duration(group)
-            for group, limits, blockers in job_groups
+            self._wait_duration(tally)
+            for tally, limits, blockers in job_tallies
             if not (blockers or view.blockers)
             and not self._limits_explain_wait(
                 view, limits, max_wait=max_wait, is_full=is_full, is_idle=is_idle
@@ -205,11 +205,11 @@ class StallDetector:
         if waited <= max_wait or self._was_queue_recently_blocked(view, within=max_wait):
             return None
         if waited <= idle_after or not is_idle:
-            return QueueStall(view, StallCause.BACKLOG, waited, holders)
+            return QueueStall(view, StallCause.BACKLOG, waited, occupants)
         if is_full or self._is_higher_priority_queue_busy(view):
-            return QueueStall(view, StallCause.STARVED, waited, holders)
+            return QueueStall(view, StallCause.STARVED, waited, occupants)
         has_polled = any(pump_view.pump.call_rate for pump_view in view.pumps)
-        return QueueStall(view, StallCause.UNCLAIMED, waited, holders) if has_polled else None
+        return QueueStall(view, StallCause.UNCLAIMED, waited, occupants) if has_polled else None
 
     def _limits_explain_wait(
         self,
@@ -220,7 +220,7 @@ class StallDetector:
         is_full: bool,
         is_idle: bool,
     ) -> bool:
-        """Return whether limits that block nothing now may have kept a group's jobs waiting."""
+        """Return whether limits that block nothing now may have kept a tally's jobs waiting."""
         if any(
             self._was_key_recently_held_or_changed(limit, within=max_wait) for limit in key_limits
         ):
@@ -261,9 +261,9 @@ class StallDetector:
             for other in self._queues
         )
 
-    def _wait_duration(self, group: DueJobGroup) -> timedelta:
+    def _wait_duration(self, tally: DueJobTally) -> timedelta:
         # A job may have been enqueued with a time in the past.
-        return self._clock - max(group.due_at, group.created_at)
+        return self._clock - max(tally.due_at, tally.created_at)
 
     def _was_queue_recently_blocked(self, view: QueueView, *, within: timedelta) -> bool:
         """Return whether a pause, window or limit may have held a queue back until recently."""
@@ -328,7 +328,7 @@ class StallDetector:
     def _limit_keys_of_active_queues(self) -> frozenset[str]:
         """The limit keys of the due jobs in queues that have run a job recently."""
         served_queues = (view for view in self._queues if view.counts.due and view.pumps)
-        active_queues = self._due.read_first_groups(
+        active_queues = self._due.read_first_tallies(
             [
                 view
                 for view in served_queues
@@ -337,8 +337,8 @@ class StallDetector:
         )
         return frozenset(
             limit.key
-            for view, first_groups in active_queues
-            for each in self._due.iter_all_groups(view, first_groups, due_by=self._clock)
+            for view, first_tallies in active_queues
+            for each in self._due.iter_all_tallies(view, first_tallies, due_by=self._clock)
             for limit in each.limits
         )
 

@@ -59,7 +59,7 @@ def stall_alerts(
     unreported_hung_jobs = set(detector.hung_jobs)
     for stall in detector.find_stalled_queues():
         if stall.cause is StallCause.HUNG:
-            unreported_hung_jobs.difference_update(stall.holders)
+            unreported_hung_jobs.difference_update(stall.occupants)
         yield _stalled_queue_alert(stall, clock)
     for view in schedules:
         if not _is_repeatedly_skipped(view):
@@ -141,21 +141,21 @@ def _stalled_queue_alert(stall: QueueStall, clock: datetime) -> Alert:
         "queue": view.name,
         "waited": format_duration(stall.waited),
         "allowed": max_wait and format_duration(max_wait),
-        "types": _format_job_names(job_names_by_frequency(stall.holders)),
+        "types": _format_job_names(job_names_by_frequency(stall.occupants)),
         "command": remedies.start_pumps_command(group),
         "alone": remedies.format_manage_command(
             "runpumps", "--group", group, "--queues", view.name
         ),
     }
     wait_sentence = _("Jobs in queue %(queue)s have been due for %(waited)s.") % params
-    slot_sentences = [_("The slots are occupied by %(types)s.") % params] if stall.holders else []
+    slot_sentences = [_("The slots are occupied by %(types)s.") % params] if stall.occupants else []
     match stall.cause:
         case StallCause.HUNG:
             text = (
                 f"{wait_sentence} {_('Hung jobs block them.')} "
-                f"{_describe_hung_jobs(stall.holders, clock)}"
+                f"{_describe_hung_jobs(stall.occupants, clock)}"
             )
-            return new_alert("hung", text, _advice_for_hung_jobs(stall.holders, group), about)
+            return new_alert("hung", text, _advice_for_hung_jobs(stall.occupants, group), about)
         case StallCause.STUCK:
             text = _(
                 "The jobs that keep the slots of limit key %(key)s are not finishing. They hang, "

@@ -162,7 +162,7 @@ def read_job(
     pumps = _read_pumps_by_id(
         [lease.pump_id if lease else None, *(outcome.pump_id for outcome in attempts)]
     )
-    lease_holder = pumps.get(lease.pump_id) if lease is not None else None
+    lease_pump = pumps.get(lease.pump_id) if lease is not None else None
     context = JobStartConditions([job], clock=clock, pauses=pauses)
     if job.has_saved:
         # This adds a note on the saved position, which needs a checkpoint.
@@ -182,7 +182,7 @@ def read_job(
         reasons=reasons,
         first_in_line=context.read_line(job.unique_key).first if is_in_line else None,
         lease=lease,
-        pump=build_pump_view(lease_holder, clock=clock) if isinstance(lease_holder, Pump) else None,
+        pump=build_pump_view(lease_pump, clock=clock) if isinstance(lease_pump, Pump) else None,
         running_call=read_running_call(lease) if lease and job.batch_key else None,
         attempts=tuple(
             AttemptDetail(each, pumps.get(each.pump_id), calls.get(each.pk)) for each in attempts

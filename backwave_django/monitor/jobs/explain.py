@@ -4,7 +4,7 @@ The first reason that blocks is the decisive one. The others are listed too, so 
 fix them all together. A job that nothing blocks has one reason, which says what happens next.
 
 An *edge* is a row of the ``Dependency`` table. Its kind is "line" if the parent is the job ahead in
-a line, and "gather" if the parent is one of the child's parts. A workflow has a *mark* if it was
+a line, and "gather" if the parent is one of the child's parts. A workflow has a *seal* if it was
 cancelled or restarted. A ``Closing`` says when an owner was closed, and by whom.
 
 Start with ``iter_job_state_reasons``, which chooses the ``_explain_...`` functions by the state.
@@ -33,7 +33,7 @@ from backwave_django.core.lifecycle.states import (
     JobState,
 )
 from backwave_django.core.lifecycle.trials import TrialStage
-from backwave_django.core.lifecycle.workflow_marks import WorkflowMark
+from backwave_django.core.lifecycle.workflow_seals import WorkflowSeal
 from backwave_django.core.lifecycle.workflows import REQUEUE_REST_JOB_TYPE
 from backwave_django.core.limits.capacity import Reservation
 from backwave_django.core.limits.kept import keys_needed_to_start
@@ -272,8 +272,8 @@ def _describe_end(job: Job, closing: Closing | None, clock: datetime) -> str:
     if job.state == JobState.DEAD_LETTERED and job.at_most_once:
         text += " " + _("It has at_most_once, and its work may already be done.")
     if job.workflow and job.state in REQUEUEABLE_STATES:
-        for mark in default_store().read_marks_by_job([job.pk]).values():
-            text += " " + _describe_workflow_mark(mark)
+        for seal in default_store().read_seals_by_job([job.pk]).values():
+            text += " " + _describe_workflow_seal(seal)
     return text
 
 
@@ -311,14 +311,14 @@ def _explain_ended(job: Job, clock: datetime) -> Iterator[Reason]:
             yield Reason("duplicate", text % params, blocks=False)
 
 
-def _describe_workflow_mark(mark: WorkflowMark) -> str:
-    if mark.restarted_as is None:
+def _describe_workflow_seal(seal: WorkflowSeal) -> str:
+    if seal.restarted_as is None:
         return _("Its workflow has been cancelled. Only a retry of the workflow runs its jobs.")
-    return _("Its workflow has been restarted, as workflow %(copy)s.") % {"copy": mark.restarted_as}
+    return _("Its workflow has been restarted, as workflow %(copy)s.") % {"copy": seal.restarted_as}
 
 
-def _is_any_in_marked_workflow(job_ids: Sequence[UUID]) -> bool:
-    return bool(default_store().read_marks_by_job(job_ids))
+def _is_any_in_sealed_workflow(job_ids: Sequence[UUID]) -> bool:
+    return bool(default_store().read_seals_by_job(job_ids))
 
 
 def _explain_cancelled_by_parent(job: Job) -> Iterator[Reason]:
@@ -328,7 +328,7 @@ def _explain_cancelled_by_parent(job: Job) -> Iterator[Reason]:
     # The job that finishes a trial requeue is meant to be cancelled if its parents fail, so it gets
     # no advice to requeue it. See ``operations.trial_requeues``.
     needs_advice = not failed and job.wire_name != REQUEUE_REST_JOB_TYPE
-    if needs_advice and not _is_any_in_marked_workflow([job.pk]):
+    if needs_advice and not _is_any_in_sealed_workflow([job.pk]):
         text = _("That parent has been requeued since. Requeue this job too: %(command)s")
         yield Reason(
             "stranded",
@@ -364,7 +364,7 @@ def _explain_failed_parents(job: Job) -> Iterator[Reason]:
     are_all_listed = len(parent_ids) < MAX_PARENTS
     can_requeue = do_all_exist and are_all_listed and Cause.PARENT not in causes
     needs_advice = parent_ids and can_requeue and job.wire_name != REQUEUE_REST_JOB_TYPE
-    if needs_advice and not _is_any_in_marked_workflow([job.pk, *parent_ids]):
+    if needs_advice and not _is_any_in_sealed_workflow([job.pk, *parent_ids]):
         text = _("To run this job again, requeue its parents: %(command)s")
         if started_at_most_once_jobs().filter(pk__in=parent_ids).exists():
             text = _(

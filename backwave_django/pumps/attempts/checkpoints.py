@@ -203,8 +203,8 @@ class LeasedCheckpoints:
         The slot is kept by this job, or by one that waits for it through ``ctx.gather``. Each key
         maps to the name of that job.
         """
-        holders = self._store.find_holders_waiting_for(self._assignment.job.job_id)
-        return {holder.kept_key: holder.wire_name for holder in holders}
+        keepers = self._store.find_keepers_waiting_for(self._assignment.job.job_id)
+        return {keeper.kept_key: keeper.wire_name for keeper in keepers}
 
     def save(self, checkpoint: Checkpoint, *, failure_counts: FailureCounts | None) -> bool:
         """Save ``checkpoint`` if the job still holds its lease.

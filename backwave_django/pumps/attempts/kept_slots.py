@@ -4,12 +4,12 @@ A job that was stored before its type got a limit lacks that limit's key. The wo
 and releases the job to be claimed again; see ``rekeying``.
 
 Under a *kept limit*, a job keeps its slot from its first start until it has finished, even between
-attempts. A job that still needs such a slot has a *mark* in its stored limit key. Here, the worker
-removes the mark and makes the job a *holder* of the slot; see ``core.limits.kept``.
+attempts. A job that still needs such a slot has a *slot request* in its stored limit key. Here, the
+worker removes the slot request and makes the job a *keeper* of the slot; see ``core.limits.kept``.
 
 A job is *under way* if it has made an attempt, or saved a step, since it was enqueued or last
-requeued. Such a job becomes a holder without a mark, even if all slots are taken. Making it wait
-would not undo its start, and other holders may be waiting for it.
+requeued. Such a job becomes a keeper without a slot request, even if all slots are taken. Making it
+wait would not undo its start, and other keepers may be waiting for it.
 """
 
 from typing import Final
@@ -17,7 +17,7 @@ from typing import Final
 from backwave_django.core.driver.events import AttemptReleased
 from backwave_django.core.errors import StoreError
 from backwave_django.core.lifecycle.job import LeasedJob, to_job_type_version
-from backwave_django.core.limits.kept import has_slot_mark, list_marked_keys
+from backwave_django.core.limits.kept import has_slot_request, list_requested_slots
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.attempts.assignment import Assignment
@@ -34,7 +34,7 @@ _RETRY_SECONDS: Final = 1.0
 
 def needs_preparing(job: LeasedJob) -> bool:
     """Return whether ``prepare_limits`` may have anything to do. This makes no query."""
-    if has_slot_mark(job.limit_key):
+    if has_slot_request(job.limit_key):
         return True
     return job.wire_name in registry.limited and may_need_new_key(job.wire_name, job.limit_key)
 
@@ -45,16 +45,18 @@ def prepare_limits(assignment: Assignment, clock: Clock) -> AttemptReleased | No
     errors: tuple[type[Exception], ...] = (StoreError, *database_errors())
     try:
         kept_key = find_kept_key(job.wire_name, job.limit_key)
-        marked = list_marked_keys(job.limit_key)
+        requested = list_requested_slots(job.limit_key)
         under_way = None
-        if kept_key is not None and kept_key not in marked:
+        if kept_key is not None and kept_key not in requested:
             under_way = find_jobs_under_way(default_store(), [job.job_id]).get(job.job_id)
         if release := rekey_jobs(assignment, clock, is_under_way=under_way is not None):
             return release
-        is_already_holder = under_way is not None and under_way.kept_key == kept_key and not marked
-        # During a deploy, the mark may be that of a limit which this worker does not know.
-        key = kept_key or next(iter(marked), None)
-        if key is None or is_already_holder or not _can_run(job):
+        is_already_keeper = (
+            under_way is not None and under_way.kept_key == kept_key and not requested
+        )
+        # During a deploy, the slot request may be that of a limit which this worker does not know.
+        key = kept_key or next(iter(requested), None)
+        if key is None or is_already_keeper or not _can_run(job):
             return None
         if default_store().keep_slot(lease_id=job.lease_id, key=key):
             return None

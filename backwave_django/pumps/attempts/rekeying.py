@@ -12,8 +12,9 @@ Rekeying is not urgent, so the pump rests between batches. But jobs of other typ
 these jobs cannot start before they are rekeyed, so there is no rest if the worker sees any.
 
 Under a *kept limit*, a job keeps its slot between attempts. Until the job has that slot, its stored
-key needs a *mark*, which makes it wait for one. A missing mark is added like a missing key, unless
-the job is *under way*, which means that it has already made an attempt or saved a step.
+key needs a *slot request*, which makes it wait for one. A missing slot request is added like a
+missing key, unless the job is *under way*, which means that it has already made an attempt or saved
+a step.
 
 A job keeps a former key as long as the code of another running pump declares that key. During a
 deploy, old and new workers would otherwise keep undoing each other's work.
@@ -31,10 +32,10 @@ from backwave_django.core.driver.events import AttemptReleased
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.limits.kept import (
-    add_slot_mark,
-    has_slot_mark,
-    list_marked_keys,
-    remove_slot_marks,
+    add_slot_request,
+    has_slot_request,
+    list_requested_slots,
+    remove_slot_requests,
 )
 from backwave_django.core.limits.keys import job_limit_keys, join_keys
 from backwave_django.jobs.declare.registry import UnrunnableJob, registry, resolve_stored_job
@@ -97,13 +98,15 @@ def find_kept_key(wire_name: str, limit_key: str | None) -> str | None:
 
 
 def may_need_new_key(wire_name: str, limit_key: str | None) -> bool:
-    """Return whether a job's stored ``limit_key`` lacks a limit, or the mark of a kept one."""
-    return bool(limits_missing_from_key(wire_name, limit_key)) or _lacks_mark(wire_name, limit_key)
+    """Return whether a job's stored ``limit_key`` lacks a limit or a slot request."""
+    return bool(limits_missing_from_key(wire_name, limit_key)) or _lacks_slot_request(
+        wire_name, limit_key
+    )
 
 
-def _lacks_mark(wire_name: str, limit_key: str | None) -> bool:
+def _lacks_slot_request(wire_name: str, limit_key: str | None) -> bool:
     key = find_kept_key(wire_name, limit_key)
-    return key is not None and key not in list_marked_keys(limit_key)
+    return key is not None and key not in list_requested_slots(limit_key)
 
 
 def _get_declared_limits(wire_name: str) -> tuple[Limit, ...]:
@@ -116,7 +119,7 @@ def rekey_jobs(
 ) -> AttemptReleased | None:
     """Store the limit keys that a claimed job lacks. Return its release if it lacked any.
 
-    ``None`` means that the job may run. A job that ``is_under_way`` needs no mark, so it is
+    ``None`` means that the job may run. A job that ``is_under_way`` needs no slot request, so it is
     released only if it lacks a key. Once its own key is stored, the worker spends up to
     ``_MAX_SECONDS`` in all on the jobs behind it, which have the same queue, priority and old key.
     """
@@ -141,7 +144,7 @@ def rekey_jobs(
             if job.queue in pump.queues and pump.id != assignment.pump_id
         ]
         key = _keep_former_keys(key, job.wire_name, job, pumps)
-        key = _unmark_jobs_under_way(store, {job.job_id: key})[job.job_id]
+        key = _remove_requests_of_jobs_under_way(store, {job.job_id: key})[job.job_id]
         if _try_store_own_key(store, assignment, key, clock, deadline=deadline):
             _rekey_followers(store, job, pumps)
             can_wait = not _holds_up_other_jobs(store, job, clock)
@@ -218,7 +221,7 @@ def _keep_former_keys(
     """Return the new ``key``, with the former keys that the code of other ``pumps`` still needs.
 
     The former keys are those of the ``claimed`` job, which the jobs behind it have too. They keep
-    their marks, and are all left out if the result would be too long to store.
+    their slot requests, and are all left out if the result would be too long to store.
     """
     keys = job_limit_keys(key)
     needed = [
@@ -229,9 +232,11 @@ def _keep_former_keys(
     joined = join_keys([*keys, *needed]) if needed else None
     if joined is None:
         return key
-    former_marks = [former for former in list_marked_keys(claimed.limit_key) if former in needed]
-    for marked in (*list_marked_keys(key), *former_marks):
-        joined = add_slot_mark(joined, marked)
+    former_requests = [
+        former for former in list_requested_slots(claimed.limit_key) if former in needed
+    ]
+    for requested in (*list_requested_slots(key), *former_requests):
+        joined = add_slot_request(joined, requested)
     return joined if len(joined) <= MAX_LIMIT_KEY_CHARS else key
 
 
@@ -239,12 +244,12 @@ def _adds_limit_key(new_key: str, current_key: str | None) -> bool:
     return not set(job_limit_keys(new_key)).issubset(job_limit_keys(current_key))
 
 
-def _unmark_jobs_under_way(store: Session, keys: Mapping[UUID, str]) -> dict[UUID, str]:
-    """Return these new keys, without marks for the jobs that do not wait for a slot."""
-    marked = [job_id for job_id, key in keys.items() if has_slot_mark(key)]
-    under_way = find_jobs_under_way(store, marked)
+def _remove_requests_of_jobs_under_way(store: Session, keys: Mapping[UUID, str]) -> dict[UUID, str]:
+    """Return these new keys, without slot requests for the jobs that do not wait for a slot."""
+    requesting = [job_id for job_id, key in keys.items() if has_slot_request(key)]
+    under_way = find_jobs_under_way(store, requesting)
     return {
-        job_id: remove_slot_marks(key) if job_id in under_way else key
+        job_id: remove_slot_requests(key) if job_id in under_way else key
         for job_id, key in keys.items()
     }
 
@@ -282,7 +287,7 @@ def _rekey_next_queued_jobs(
             for row in batch
             if row.id in keys
         }
-        keys = _unmark_jobs_under_way(store, keys)
+        keys = _remove_requests_of_jobs_under_way(store, keys)
         changed = {job_id: key for job_id, key in keys.items() if key != job.limit_key}
         count += set_limit_keys(store, changed)
         if clock.monotonic() >= deadline:
@@ -309,10 +314,10 @@ def _merge_limit_keys(
     """Return a job's ``current_key`` joined with ``added_keys``.
 
     ``added_keys`` maps a limit's declared key or pattern to this job's key under it, or to ``None``
-    if it has none. Returns ``None`` if no key is new, and no mark is missing.
+    if it has none. Returns ``None`` if no key is new, and no slot request is missing.
     """
     new_keys = set(added_keys.values()) - {None, *job_limit_keys(current_key)}
-    if not new_keys and not _lacks_mark(wire_name, current_key):
+    if not new_keys and not _lacks_slot_request(wire_name, current_key):
         return None
     limits = _get_declared_limits(wire_name)
     keys = match_stored_keys_to_limits(limits, current_key) | added_keys

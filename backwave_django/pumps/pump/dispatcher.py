@@ -98,7 +98,7 @@ class Dispatcher:
             assignment = Assignment(
                 job,
                 pump_id=self._pump.info.id,
-                send_to_pump=self._pump.inbox.put_with_batched_wakeup,
+                send_to_pump=self._pump.inbox.put_with_deferred_wakeup,
                 announce_commit=self._worker.announce_commit,
                 config=config,
             )

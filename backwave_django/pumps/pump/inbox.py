@@ -14,10 +14,10 @@ _UNREACHABLE_EVENT_COUNT: Final = sys.maxsize
 class Inbox:
     """The queue of events that other threads send to one pump, which takes them in order.
 
-    ``put`` and ``put_with_batched_wakeup`` never block, and ``put`` may be called from a signal
-    handler. ``put`` always wakes the pump. ``put_with_batched_wakeup`` wakes it only once the inbox
-    holds the number of events that it waits for. Waking the pump for each short job would take most
-    of its time.
+    ``put`` and ``put_with_deferred_wakeup`` never block, and ``put`` may be called from a signal
+    handler. ``put`` always wakes the pump. ``put_with_deferred_wakeup`` wakes it only once the
+    inbox holds the number of events that it waits for. Waking the pump for each short job would
+    take most of its time.
     """
 
     def __init__(self) -> None:
@@ -30,7 +30,7 @@ class Inbox:
         self._events.append(event)
         self._wakeups.put(None)
 
-    def put_with_batched_wakeup(self, event: Event) -> None:
+    def put_with_deferred_wakeup(self, event: Event) -> None:
         """Add an event, but wake the pump only once it has as many as it waits for."""
         self._events.append(event)
         if len(self._events) >= self._wake_threshold:

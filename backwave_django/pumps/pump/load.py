@@ -1,4 +1,4 @@
-"""Measures which job types are CPU-bound, so that ``core.driver.batching`` can limit threads.
+"""Measures which job types are CPU-bound, so that ``core.driver.short_jobs`` can limit threads.
 
 A job that lasts 3 ms and computes for 1 ms needs three threads to keep a core busy. More threads
 would only compete for the GIL. So a type's *thread limit* follows its ratio of wall to CPU time.

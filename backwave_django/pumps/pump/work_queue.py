@@ -4,7 +4,7 @@ A thread that takes an item of work wakes the next thread if there is more. So v
 one after the other on few threads, and a slow job still does not block them. Waking a thread for
 each job took half of a short job's processor time.
 
-A *held-back* item waits until few enough threads run such items; see ``core.driver.batching``.
+A *held-back* item waits until few enough threads run such items; see ``core.driver.short_jobs``.
 """
 
 import time

@@ -108,7 +108,7 @@ class Worker:
 
     def announce_commit(self, lease_id: UUID) -> None:
         """Tell the pump that an atomic job has committed, and that its callbacks begin."""
-        self._pump.inbox.put_with_batched_wakeup(CallbacksBegan(lease_id=lease_id))
+        self._pump.inbox.put_with_deferred_wakeup(CallbacksBegan(lease_id=lease_id))
 
     def ask_for_permit(self, lease_id: UUID, _answer: PermitAnswer) -> None:
         """Ask the pump when the function of a job under a strict rate may be called.
@@ -159,4 +159,4 @@ class Worker:
         # An async job's tasks refer back to the assignment, so break that reference cycle.
         assignment.tasks = None
         self._pump.assignments.remove(assignment)
-        self._pump.inbox.put_with_batched_wakeup(event)
+        self._pump.inbox.put_with_deferred_wakeup(event)

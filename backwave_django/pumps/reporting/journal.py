@@ -35,7 +35,7 @@ class JournalContents(NamedTuple):
     dropped: int
 
 
-class _Line(NamedTuple):
+class _LogLine(NamedTuple):
     number: int
     text: str
 
@@ -70,7 +70,7 @@ class JournalReader:
         self._descriptor = descriptor
         self._offset = offset
         #: The line that was last read from each slot.
-        self._slots = {_UNFINISHED: _Line(_UNFINISHED, "")}
+        self._slots = {_UNFINISHED: _LogLine(_UNFINISHED, "")}
         self._next_number = 1
 
     def read_if_changed(self, *, is_final: bool) -> JournalContents | None:
@@ -111,7 +111,7 @@ class JournalReader:
             return 0
         if _slot_of(number) == slot:  # A slot that was never written reads as zeros.
             text = data[_HEADER.size :][:length].decode(errors="replace")
-            self._slots[slot] = _Line(number, text)
+            self._slots[slot] = _LogLine(number, text)
         return int(number)
 
 

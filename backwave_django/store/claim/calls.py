@@ -3,7 +3,7 @@
 With ``batch``, one *call* of a job function serves several jobs. The first is the *leader*, and the
 others are its *followers*. The claim has leased each job as if it ran alone. ``join_leases`` makes
 followers of those that share a call, and ``lease_followers`` fills a call's remaining room with
-waiting jobs of its *group*: those that equal the leader in the columns of ``CallGroup``.
+waiting jobs of its *cohort*: those that equal the leader in the columns of ``Cohort``.
 
 These statements run after the claim's own transaction. If they fail, so does the claim. The pump
 then never hears of the leases that the claim has committed, and later finds and releases them.
@@ -44,7 +44,7 @@ class _WaitingRow(NamedTuple):
     batch_key: str
 
 
-#: What a follower ``t`` must meet, besides its group and its latest due time. A job that has never
+#: What a follower ``t`` must meet, besides its cohort and its latest due time. A job that has never
 #: run need not be due, because it may only be waiting for its batch to fill.
 MAY_FOLLOW_SQL: Final = (
     f"(t.due_at <= %(now)s OR t.run = 0) AND {is_before_deadline_sql('t')}\n"
@@ -145,7 +145,7 @@ def _lock_followers(session: Session, call: OpenCall, *, now: datetime) -> list[
     and the next page is read.
     """
     parameters = {
-        **call.group._asdict(),
+        **call.cohort._asdict(),
         "latest": call.latest_due_time(now=now),
         "after_due": call.leader.due_at,
         "after_id": call.leader.job_id,

@@ -4,7 +4,7 @@ A key's *capacity* is its limit together with its current use. A *bucket* record
 is used up. A *reservation* keeps a key's next start for jobs that would otherwise starve. A job
 with several limit keys stores them in one string, which is a *joined* key.
 
-Under a *kept limit*, a job keeps its slot between attempts, and is a *holder*. Holders are counted
+Under a *kept limit*, a job keeps its slot between attempts, and is a *keeper*. Keepers are counted
 under a separate *slot key*.
 """
 
@@ -50,7 +50,7 @@ class _LimitUsageRow(NamedTuple):
 
     - ``limit``: ``number`` is the concurrency limit that an operator has set.
     - ``lease``, ``joined``: ``number`` counts the running jobs with one key, or with a joined key.
-    - ``holder``, ``sleeper``: ``number`` counts the running, or the waiting, jobs that keep a slot.
+    - ``keeper``, ``sleeper``: ``number`` counts the running, or the waiting, jobs that keep a slot.
     - ``reservation``: ``at`` is its end.
     - ``hold``: ``at`` is its end. If it belongs to an outage, which is a series of holds, then
       ``other_at`` is when the outage began, and ``taken_at`` is when its last hold ends.
@@ -103,12 +103,12 @@ SELECT_LIMIT_USAGE: Final = LeaseQuery(
     _LimitUsageRow,
     without_lateral=fill_sql(_LIMIT_USAGE_SQL, buckets=BUCKETS_WITHOUT_LATERAL_SQL),
 )
-# A claimed job counts under the slot key by its lease until it becomes a holder, and by its
+# A claimed job counts under the slot key by its lease until it becomes a keeper, and by its
 # ``kept_key`` afterwards. One statement reads both, so that such a job is counted exactly once.
-_WITH_HOLDERS_SQL: Final = (
+_WITH_KEEPERS_SQL: Final = (
     _LIMIT_USAGE_SQL
     + """UNION ALL
-SELECT CASE WHEN j.state = 'leased' THEN 'holder' ELSE 'sleeper' END, j.kept_key, count(*), NULL,
+SELECT CASE WHEN j.state = 'leased' THEN 'keeper' ELSE 'sleeper' END, j.kept_key, count(*), NULL,
   j.queue, NULL, NULL, NULL, NULL, NULL
 FROM {job} j{index:backwave_job_kept}
 WHERE j.state IN ('scheduled', 'awaiting', 'leased') AND j.kept_key {any:kept_keys}
@@ -116,10 +116,10 @@ WHERE j.state IN ('scheduled', 'awaiting', 'leased') AND j.kept_key {any:kept_ke
 GROUP BY j.state, j.kept_key, j.queue
 """
 )
-SELECT_LIMIT_USAGE_WITH_HOLDERS: Final = LeaseQuery(
-    fill_sql(_WITH_HOLDERS_SQL, buckets=BUCKETS_SQL),
+SELECT_LIMIT_USAGE_WITH_KEEPERS: Final = LeaseQuery(
+    fill_sql(_WITH_KEEPERS_SQL, buckets=BUCKETS_SQL),
     _LimitUsageRow,
-    without_lateral=fill_sql(_WITH_HOLDERS_SQL, buckets=BUCKETS_WITHOUT_LATERAL_SQL),
+    without_lateral=fill_sql(_WITH_KEEPERS_SQL, buckets=BUCKETS_WITHOUT_LATERAL_SQL),
 )
 
 
@@ -140,7 +140,7 @@ class LimitUsage:
         self._keys = keys
         query = SELECT_LIMIT_USAGE
         if kept_keys:
-            query = SELECT_LIMIT_USAGE_WITH_HOLDERS
+            query = SELECT_LIMIT_USAGE_WITH_KEEPERS
             parameters["kept_keys"] = kept_keys
         self._rows = session.executor.fetch(*query.bind(session, parameters))
         #: The limits that operators have set for these keys, and for any pattern.
@@ -217,7 +217,7 @@ def _warn_of_rate_conflict(key: str, stored: Rate, rate: Rate) -> None:
     )
 
 
-def _add_holders(capacity: Capacity, row: _LimitUsageRow) -> None:
+def _add_keepers(capacity: Capacity, row: _LimitUsageRow) -> None:
     """Count the jobs that keep a slot. Those that are waiting occupy it too, as *sleepers*."""
     capacity.running += row.number or 0
     capacity.queues.add(row.queue or "")
@@ -230,7 +230,7 @@ def _add_usage_to_capacities(
 ) -> None:
     """Add a row's usage to the capacities of its keys.
 
-    The row describes running jobs, holders, a rate bucket or a hold.
+    The row describes running jobs, keepers, a rate bucket or a hold.
     """
     # The statement finds joined keys by a range, which may also contain ordinary keys. A job with a
     # joined key counts under each of the keys in it.
@@ -239,8 +239,8 @@ def _add_usage_to_capacities(
             if capacity := capacities.get(key):
                 capacity.running += row.number or 0
                 capacity.queues.add(row.queue or "")
-    elif row.kind in {"holder", "sleeper"}:
-        _add_holders(capacities[slot_key(row.key)], row)
+    elif row.kind in {"keeper", "sleeper"}:
+        _add_keepers(capacities[slot_key(row.key)], row)
     elif row.kind == "bucket" and row.at:
         starts = buckets.decode_starts(row.starts)
         capacities[row.key].bucket = RateBucket(

@@ -2,7 +2,7 @@
 
 With ``batch``, one *call* of a job function serves several jobs. The claim has already leased the
 first of them, the *leader*. This module leases the *followers*: the next waiting jobs of the call's
-*group*, which are those that equal the leader in the columns of ``CallGroup``.
+*cohort*, which are those that equal the leader in the columns of ``Cohort``.
 
 ``store.claim.calls`` does the same for the other databases.
 """
@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from datetime import datetime
 from typing import Final
 
-from backwave_django.core.claim.calls import CallGroup, OpenCall
+from backwave_django.core.claim.calls import Cohort, OpenCall
 from backwave_django.core.contract import ClaimRequest
 from backwave_django.store.claim.calls import MAY_FOLLOW_SQL
 from backwave_django.store.claim.postgresql import ClaimedRow, lease_parameters, lease_picked_sql
@@ -19,7 +19,7 @@ from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement, fill_sql
 
 # The first half of the statement. ``call`` has a row for each call, and ``ord`` numbers them from
-# 1. For each call, ``x`` locks the next jobs of its group, and ``f`` adds running totals of their
+# 1. For each call, ``x`` locks the next jobs of its cohort, and ``f`` adds running totals of their
 # items and bytes. ``pick`` keeps the jobs whose totals still fit into the call.
 #
 # Each job has at least one item, so ``items_left`` jobs are enough. Those among them that do not
@@ -46,8 +46,8 @@ pick AS MATERIALIZED (
   WHERE f.items <= c.items_left AND f.bytes <= c.bytes_left),
 """
 # The number of the call that the leased job ``j`` follows. No two of these calls have the same
-# group, so the group identifies it. Searching the calls is cheaper than searching the picked jobs,
-# because there are far fewer of them.
+# cohort, so the cohort identifies it. Searching the calls is cheaper than searching the picked
+# jobs, because there are far fewer of them.
 _CALL_OF_JOB_SQL: Final = """(SELECT c.ord FROM call c WHERE c.batch_key = j.batch_key
       AND (c.queue, c.priority, c.spent, c.lost) = (j.queue, j.priority, j.spent, j.lost)
       AND c.limit_key IS NOT DISTINCT FROM j.limit_key LIMIT 1)"""
@@ -71,9 +71,9 @@ def lease_followers(
 ) -> None:
     """Fill up the calls; see ``CallTables.lease_followers``."""
     # ``unnest`` takes one array for each column, with an element for each call.
-    group_columns = map(list, zip(*(call.group for call in calls), strict=True))
+    cohort_columns = map(list, zip(*(call.cohort for call in calls), strict=True))
     parameters = {
-        **dict(zip(CallGroup._fields, group_columns, strict=True)),
+        **dict(zip(Cohort._fields, cohort_columns, strict=True)),
         "leaders": [call.leader.job_id for call in calls],
         "after_due": [call.leader.due_at for call in calls],
         "latest": [call.latest_due_time(now=now) for call in calls],

@@ -1,9 +1,9 @@
 """How pumps learn of the free slots of kept limits, without measuring every full key.
 
 Under a *kept limit*, a job keeps its slot until it has finished, even while it waits. Such a job is
-a *holder*. Its ``kept_key`` names the limit key, and claims count it under that key's *slot key*.
+a *keeper*. Its ``kept_key`` names the limit key, and claims count it under that key's *slot key*.
 
-Running jobs can fill only so many keys, but waiting holders can fill any number. So a holder that
+Running jobs can fill only so many keys, but waiting keepers can fill any number. So a keeper that
 has ended keeps its ``kept_key``, as a note that its slot is free. The first pump to see that note
 records a change of the slot key, which ``limit_changes`` passes on to the other pumps, and clears
 the column. This finds every end, however late it commits, and adds nothing to the transaction that
@@ -23,7 +23,7 @@ from uuid import UUID
 from backwave_django.core.bounds import MAX_BATCH
 from backwave_django.core.limits.keys import slot_key
 from backwave_django.models.choices import TERMINAL_STATES
-from backwave_django.store.kept_slots import clear_kept_keys, find_holders_among
+from backwave_django.store.kept_slots import clear_kept_keys, find_keepers_among
 from backwave_django.store.limit_changes import (
     record_limit_changes,
     save_changes_of_slot_keys,
@@ -34,51 +34,51 @@ from backwave_django.store.sql.statements import Statement, fill_sql
 from backwave_django.store.sql.steps import chunked_statement, lock_by_ids_sql
 
 
-class _EndedHolderRow(NamedTuple):
+class _EndedKeeperRow(NamedTuple):
     id: UUID
     kept_key: str
 
 
-_ENDED_HOLDERS_SQL: Final = """
+_ENDED_KEEPERS_SQL: Final = """
 SELECT j.id, j.kept_key FROM {job} j{index:backwave_job_kept}
 WHERE j.state {has_ended} AND j.kept_key IS NOT NULL ORDER BY j.state, j.kept_key LIMIT %(limit)s
 """
 # The subquery hides the states from PostgreSQL's planner, which could otherwise choose an index of
 # all ended jobs.
-SELECT_ENDED_HOLDERS: Final = Statement(
-    fill_sql(_ENDED_HOLDERS_SQL, has_ended="= ANY (ARRAY(SELECT unnest(%(states)s::text[])))"),
-    _EndedHolderRow,
-    without_lateral=fill_sql(_ENDED_HOLDERS_SQL, has_ended="IN {terminal}"),
+SELECT_ENDED_KEEPERS: Final = Statement(
+    fill_sql(_ENDED_KEEPERS_SQL, has_ended="= ANY (ARRAY(SELECT unnest(%(states)s::text[])))"),
+    _EndedKeeperRow,
+    without_lateral=fill_sql(_ENDED_KEEPERS_SQL, has_ended="IN {terminal}"),
 )
-_TRY_LOCK_ENDED_HOLDERS: Final = Statement(
+_TRY_LOCK_ENDED_KEEPERS: Final = Statement(
     lock_by_ids_sql(
         "job",
         columns=", t.kept_key",
         extra_condition="AND (t.terminal_at IS NOT NULL AND t.kept_key IS NOT NULL) IS TRUE",
     ),
-    _EndedHolderRow,
+    _EndedKeeperRow,
 )
-_SELECT_ENDED_HOLDERS_AMONG: Final = chunked_statement(
+_SELECT_ENDED_KEEPERS_AMONG: Final = chunked_statement(
     "SELECT j.id, j.kept_key FROM {job} j{index:PRIMARY}"
     " WHERE j.id {any:jobs} AND (j.kept_key IS NOT NULL) IS TRUE",
-    _EndedHolderRow,
+    _EndedKeeperRow,
 )
 
 
 def announce_freed_slots(session: Session, *, now: datetime) -> tuple[set[str], bool]:
-    """Record a change for each kept limit in which a holder has ended, and clear those notes.
+    """Record a change for each kept limit in which a keeper has ended, and clear those notes.
 
-    Return the slot keys of these limits, and whether more ended holders may be left.
+    Return the slot keys of these limits, and whether more ended keepers may be left.
     """
     executor = session.executor
-    ended = executor.fetch(SELECT_ENDED_HOLDERS, {"states": [*TERMINAL_STATES], "limit": MAX_BATCH})
+    ended = executor.fetch(SELECT_ENDED_KEEPERS, {"states": [*TERMINAL_STATES], "limit": MAX_BATCH})
     if not ended:
         return set(), False
     locked = []
     with executor.transaction():
         # If another transaction is recording changes, the notes stay for a later claim.
         if number := try_take_change_number(session, now=now):
-            locked = executor.fetch(_TRY_LOCK_ENDED_HOLDERS, {"found": [job.id for job in ended]})
+            locked = executor.fetch(_TRY_LOCK_ENDED_KEEPERS, {"found": [job.id for job in ended]})
             keys = {slot_key(job.kept_key) for job in locked}
             save_changes_of_slot_keys(session, keys, number=number)
             clear_kept_keys(session, [job.id for job in locked])
@@ -89,11 +89,11 @@ def announce_freed_slots(session: Session, *, now: datetime) -> tuple[set[str], 
 def free_slots_of_requeued_jobs(session: Session, job_ids: Sequence[UUID]) -> None:
     """Clear the ``kept_key`` of jobs that this transaction has requeued, and announce their slots.
 
-    Otherwise they would count as holders again, because they are no longer finished.
+    Otherwise they would count as keepers again, because they are no longer finished.
     """
-    if holders := find_holders_among(session, job_ids):
-        clear_kept_keys(session, [job.id for job in holders])
-        record_limit_changes(session, (job.kept_key for job in holders))
+    if keepers := find_keepers_among(session, job_ids):
+        clear_kept_keys(session, [job.id for job in keepers])
+        record_limit_changes(session, (job.kept_key for job in keepers))
 
 
 def free_slots_of_deleted_jobs(
@@ -103,6 +103,6 @@ def free_slots_of_deleted_jobs(
 
     An operator records the limit keys, so that its slow transaction locks no slot key's row.
     """
-    holders = session.executor.fetch(_SELECT_ENDED_HOLDERS_AMONG, {"jobs": list(job_ids)})
-    keys = [job.kept_key for job in holders]
+    keepers = session.executor.fetch(_SELECT_ENDED_KEEPERS_AMONG, {"jobs": list(job_ids)})
+    keys = [job.kept_key for job in keepers]
     record_limit_changes(session, keys if is_by_operator else map(slot_key, keys))

@@ -12,7 +12,7 @@ from uuid import UUID
 
 from backwave_django.core.bounds import UNTIL_RESUMED
 from backwave_django.core.lifecycle.job import LeasedJob
-from backwave_django.core.limits.kept import has_slot_mark
+from backwave_django.core.limits.kept import has_slot_request
 from backwave_django.store.claim.indexes import PLAIN_JOBS
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
@@ -116,9 +116,9 @@ def set_limit_keys(session: Session, keys: Mapping[UUID, str]) -> int:
     by_key: dict[str, list[UUID]] = {}
     with session.executor.transaction():
         for row in session.executor.fetch(_TRY_LOCK_JOBS, {"jobs": list(keys)}):
-            # Under a kept limit, a mark in the key means that the job still needs a slot. A job
-            # that has got one meanwhile (``kept_key``) would then wait for its own slot.
-            if row.kept_key is None or not has_slot_mark(keys[row.id]):
+            # Under a kept limit, a slot request in the key means that the job still needs a slot. A
+            # job that has got one meanwhile (``kept_key``) would then wait for its own slot.
+            if row.kept_key is None or not has_slot_request(keys[row.id]):
                 by_key.setdefault(keys[row.id], []).append(row.id)
         for key, job_ids in by_key.items():
             session.executor.execute(_UPDATE_LIMIT_KEY, {"key": key, "jobs": job_ids})

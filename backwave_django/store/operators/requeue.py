@@ -2,7 +2,7 @@
 
 An *edge* is a row of ``Dependency``. The *named* jobs are those that the operator has asked for, as
 opposed to their dependents. A unique key's *holder* is the unfinished job that has it. A
-workflow is *marked* once it was cancelled or restarted, and its jobs are then refused.
+workflow is *sealed* once it was cancelled or restarted, and its jobs are then refused.
 
 ``requeue`` locks the jobs, and passes them to a ``Requeuer`` one by one, parents first.
 """
@@ -26,7 +26,7 @@ from backwave_django.core.lifecycle.dependencies import (
 )
 from backwave_django.core.lifecycle.job import EdgeMode, IfDuplicate
 from backwave_django.core.lifecycle.states import REQUEUEABLE_STATES, JobState
-from backwave_django.core.lifecycle.workflow_marks import WorkflowMark
+from backwave_django.core.lifecycle.workflow_seals import WorkflowSeal
 from backwave_django.core.lifecycle.workflows import (
     REQUEUE_REST_JOB_TYPE,
     Edge,
@@ -59,7 +59,7 @@ from backwave_django.store.sql.deadlocks import retry_after_deadlock
 from backwave_django.store.sql.faults import is_unique_violation
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import IdRow, Statement
-from backwave_django.store.workflow_marks import lift_marks, read_marks_by_job
+from backwave_django.store.workflow_seals import lift_seals, read_seals_by_job
 
 _PARENT_EDGES_SQL: Final = """
 SELECT parent_id AS parent, child_id AS child, mode FROM {dependency} WHERE child_id {any:jobs}
@@ -105,10 +105,10 @@ class Requeuer(Struct):
     #: The jobs that must leave their key to a job with newer arguments.
     outdated: Collection[UUID] = ()
     #: The jobs whose workflows were cancelled or restarted.
-    marks: Mapping[UUID, WorkflowMark] = field(default_factory=dict)
+    seals: Mapping[UUID, WorkflowSeal] = field(default_factory=dict)
     #: Writes that cannot conflict. They are sent in one batch.
     _pending_job_rows: list[dict[str, Any]] = field(default_factory=list)
-    #: By child, the parents whose edges ``write`` marks as settled, and as still to be waited for.
+    #: By child, the parents whose edges ``write`` stores as settled, and as still awaited.
     _ended_parents: dict[UUID, list[UUID]] = field(default_factory=dict)
     _awaited_parents: dict[UUID, list[UUID]] = field(default_factory=dict)
     _requeued: list[UUID] = field(default_factory=list)
@@ -119,8 +119,8 @@ class Requeuer(Struct):
         state = self.states[job_id]
         if state not in REQUEUEABLE_STATES:
             return refusal_for_state(state, "requeued")
-        if mark := self.marks.get(job_id):
-            return ActionResult.REFUSED, mark.requeue_refusal
+        if seal := self.seals.get(job_id):
+            return ActionResult.REFUSED, seal.requeue_refusal
         failed = {
             edge.parent: self.states.get(edge.parent)
             for edge in self.edges.get(job_id, [])
@@ -256,7 +256,7 @@ def requeue(
     from_step: str | None = None,
     may_repeat: Collection[UUID] | None = None,
     outdated: Collection[UUID] = (),
-    lifts_marks: bool = False,
+    lifts_seals: bool = False,
     actor: Actor,
     now: datetime,
 ) -> tuple[ActionAnswer, ...]:
@@ -266,10 +266,10 @@ def requeue(
         requeuer = Requeuer(session, now, jobs, edges, {job.id: job.state for job in jobs.values()})
         requeuer.may_repeat = may_repeat
         requeuer.outdated = outdated
-        if lifts_marks:
-            marks = read_marks_by_job(session, job_ids).values()
-            lift_marks(session, {mark.workflow_id for mark in marks})
-        requeuer.marks = read_marks_by_job(session, ids)
+        if lifts_seals:
+            seals = read_seals_by_job(session, job_ids).values()
+            lift_seals(session, {seal.workflow_id for seal in seals})
+        requeuer.seals = read_seals_by_job(session, ids)
         audit_fields = requeue_start_audit_fields(
             from_beginning=from_beginning, from_step=from_step
         )
@@ -305,7 +305,7 @@ def count_dependents(session: Session, job_ids: Sequence[UUID]) -> int:
         return 0
     edges = read_parent_edges(session, ids)
     states = read_job_states(session, _add_parent_ids(ids, edges))
-    marks = read_marks_by_job(session, ids)
+    seals = read_seals_by_job(session, ids)
     requeued: set[UUID] = set()
     for job_id in _order_parents_first(ids, edges):
         parent_edges = edges.get(job_id, [])
@@ -316,7 +316,7 @@ def count_dependents(session: Session, job_ids: Sequence[UUID]) -> int:
             is_requeued = states.get(job_id) in REQUEUEABLE_STATES and not has_failed_parent
         else:
             is_requeued = find_requeued_parent(parent_edges, states, requeued=requeued) is not None
-        if is_requeued and job_id not in marks:
+        if is_requeued and job_id not in seals:
             requeued.add(job_id)
             states[job_id] = JobState.AWAITING
     return len(requeued - requested)

@@ -3,8 +3,8 @@
 A *retry* requeues jobs of the workflow itself. A *restart* enqueues a copy of the whole workflow.
 The *members* are the workflow's jobs, and an *edge* is a row of ``Dependency``.
 
-A cancellation or a restart *marks* the workflow, so that its jobs cannot be requeued one by one. A
-retry *lifts* the mark of a cancellation. ``core.lifecycle.workflow_marks`` has the rules.
+A cancellation or a restart *seals* the workflow, so that its jobs cannot be requeued one by one. A
+retry *lifts* the seal of a cancellation. ``core.lifecycle.workflow_seals`` has the rules.
 """
 
 import json
@@ -29,10 +29,10 @@ from backwave_django.core.lifecycle.states import (
     Cause,
     JobState,
 )
-from backwave_django.core.lifecycle.workflow_marks import (
+from backwave_django.core.lifecycle.workflow_seals import (
     ONLY_REOPENED,
     PARTS_NOT_ENDED,
-    choose_time_of_mark,
+    choose_time_of_seal,
     find_restart_refusal,
     find_retry_refusal,
 )
@@ -69,11 +69,11 @@ from backwave_django.store.sql.deadlocks import retry_after_deadlock
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import IdRow, Statement
 from backwave_django.store.sql.steps import chunked_statement
-from backwave_django.store.workflow_marks import (
-    lift_marks,
-    mark_cancelled,
-    mark_restarted,
-    read_mark,
+from backwave_django.store.workflow_seals import (
+    lift_seals,
+    read_seal,
+    seal_cancelled,
+    seal_restarted,
 )
 
 _INSERT_WORKFLOW: Final = Statement(
@@ -99,7 +99,7 @@ class _WorkflowJobRow(NamedTuple):
     id: UUID
     state: JobState
     cause: Cause | None
-    ended_before_mark: bool | None
+    ended_before_seal: bool | None
 
 
 _SELECT_WORKFLOW: Final = Statement(
@@ -109,7 +109,7 @@ _SELECT_WORKFLOW: Final = Statement(
 _SELECT_WORKFLOW_JOBS: Final = Statement(
     """
 SELECT j.id, j.state, j.cause,
-  j.terminal_at < (SELECT w.cancelled_at FROM {workflow} w WHERE w.id = %(id)s) AS ended_before_mark
+  j.terminal_at < (SELECT w.cancelled_at FROM {workflow} w WHERE w.id = %(id)s) AS ended_before_seal
 FROM {job} j WHERE j.workflow = %(id)s ORDER BY j.id
 """,
     _WorkflowJobRow,
@@ -189,17 +189,17 @@ def cancel_workflow(
 
 
 @retry_after_deadlock
-def mark_workflows_of_parts(session: Session, parts: Sequence[Part], *, now: datetime) -> None:
-    """Mark the workflows of these parts as cancelled, without cancelling any job."""
+def seal_workflows_of_parts(session: Session, parts: Sequence[Part], *, now: datetime) -> None:
+    """Seal the workflows of these parts as cancelled, without cancelling any job."""
     with session.executor.transaction():
         take_write_lock(session)
         lock_jobs(session, (part.id for part in parts if part.state in TERMINAL_JOB_STATES))
-        mark_cancelled(session, {part.workflow for part in parts if part.workflow}, now=now)
+        seal_cancelled(session, {part.workflow for part in parts if part.workflow}, now=now)
 
 
-def lift_marks_of_parts(session: Session, parts: Sequence[Part]) -> None:
-    """Undo ``mark_workflows_of_parts``, without requeuing any job."""
-    lift_marks(session, {part.workflow for part in parts if part.workflow})
+def lift_seals_of_parts(session: Session, parts: Sequence[Part]) -> None:
+    """Undo ``seal_workflows_of_parts``, without requeuing any job."""
+    lift_seals(session, {part.workflow for part in parts if part.workflow})
 
 
 @retry_after_deadlock
@@ -280,7 +280,7 @@ class _WorkflowAction(Struct):
         """Return the state and cause of each job of the workflow."""
         members = self.session.executor.fetch(_SELECT_WORKFLOW_JOBS, {"id": self.workflow_id})
         return {
-            member.id: StateAndCause(member.state, member.cause, bool(member.ended_before_mark))
+            member.id: StateAndCause(member.state, member.cause, bool(member.ended_before_seal))
             for member in members
         }
 
@@ -331,7 +331,7 @@ def _state_counts_for_audit(members: Mapping[UUID, StateAndCause]) -> dict[str, 
 
 
 def _cancel_unfinished_jobs(action: _WorkflowAction) -> WorkflowAnswer:
-    """Cancel the waiting members, ask the running ones to stop, and mark the workflow."""
+    """Cancel the waiting members, ask the running ones to stop, and seal the workflow."""
     session = action.session
     members = action.read_job_states()
     retryable = [job_id for job_id, member in members.items() if is_retryable(member)]
@@ -341,9 +341,9 @@ def _cancel_unfinished_jobs(action: _WorkflowAction) -> WorkflowAnswer:
     locked = lock_jobs(session, unsuccessful).values()
     states |= {job.id: job.state for job in locked}
     # A retry recognizes the steps that an operator had cancelled earlier by their times, and leaves
-    # them alone. So the mark's time must be after theirs.
+    # them alone. So the seal's time must be after theirs.
     earlier = [job.terminal_at for job in locked if job.cause is Cause.OPERATOR and job.terminal_at]
-    now = choose_time_of_mark(earlier, now=action.now)
+    now = choose_time_of_seal(earlier, now=action.now)
     unfinished = [job_id for job_id, state in states.items() if state not in TERMINAL_JOB_STATES]
     # ``before`` has the jobs as they were when locked, and ``requested`` those that are running.
     before, requested = cancel_and_settle(session, unfinished, now=now)
@@ -352,11 +352,11 @@ def _cancel_unfinished_jobs(action: _WorkflowAction) -> WorkflowAnswer:
     retryable += [
         job.id for job in before.values() if is_retryable(StateAndCause(job.state, job.cause))
     ]
-    # Even with nothing left to cancel, the mark keeps failed jobs from being requeued.
-    needs_mark = retryable and read_mark(session, action.workflow_id) is None
-    if not (cancelled or requested or needs_mark):
+    # Even with nothing left to cancel, the seal keeps failed jobs from being requeued.
+    needs_seal = retryable and read_seal(session, action.workflow_id) is None
+    if not (cancelled or requested or needs_seal):
         return action.build_result(ActionResult.REFUSED, NOTHING_TO_CANCEL)
-    mark_cancelled(session, [action.workflow_id], now=now)
+    seal_cancelled(session, [action.workflow_id], now=now)
     result = ActionResult.REQUESTED if requested and not cancelled else ActionResult.DONE
     return action.build_result(result, jobs=sorted({*cancelled, *requested}))
 
@@ -371,10 +371,10 @@ def _requeue_failed_jobs(
     # Lock the parents too. If one ended meanwhile, its requeued child would wait for it for ever.
     jobs = lock_jobs(session, {*member_ids, *(edge.parent for edge in all_edges)})
     members = action.read_job_states()
-    mark = read_mark(session, action.workflow_id)
-    if refusal := find_retry_refusal(mark, {member.state for member in members.values()}):
+    seal = read_seal(session, action.workflow_id)
+    if refusal := find_retry_refusal(seal, {member.state for member in members.values()}):
         return action.build_result(ActionResult.REFUSED, refusal)
-    is_cancelled = mark is not None
+    is_cancelled = seal is not None
     outside = {job.id: job.state for job in jobs.values() if job.id not in members}
     choose = partial(select_jobs_to_retry, scope=scope, is_cancelled=is_cancelled)
     chosen = choose(members, all_edges, outside)
@@ -383,9 +383,9 @@ def _requeue_failed_jobs(
     members |= dict.fromkeys(repeats, StateAndCause(JobState.CANCELLED, Cause.SUPERSEDED))
     if repeats:
         chosen = choose(members, all_edges, outside)
-    # A step that was cancelled before its workflow needs its own requeue, which the mark forbids.
+    # A step that was cancelled before its workflow needs its own requeue, which the seal forbids.
     if not chosen and has_step_cancelled_by_itself(members.values()):
-        lift_marks(session, [action.workflow_id])
+        lift_seals(session, [action.workflow_id])
         return action.build_result(ActionResult.DONE, detail or ONLY_REOPENED)
     if not chosen:
         detail = detail or nothing_to_retry_message(members.values(), is_cancelled=is_cancelled)
@@ -394,7 +394,7 @@ def _requeue_failed_jobs(
     if from_beginning:
         action.raise_if_parts_are_unfinished(chosen)
     states = _reschedule_all(action, chosen, jobs, edges)
-    lift_marks(session, [action.workflow_id])
+    lift_seals(session, [action.workflow_id])
     # Another job may have succeeded with one of the keys since the first check. That can no longer
     # happen now that our jobs hold them, so check once more.
     action.raise_if_key_has_succeeded(
@@ -451,8 +451,8 @@ def _restart_as_copy(action: _WorkflowAction, new_id: Callable[[], UUID]) -> Wor
     members = action.read_job_states()
     ((_name, size, _steps),) = session.executor.fetch(_SELECT_WORKFLOW, {"id": action.workflow_id})
     size = len(members) if size is None else size
-    mark = read_mark(session, action.workflow_id)
-    if detail := find_restart_refusal(mark, {member.state for member in members.values()}):
+    seal = read_seal(session, action.workflow_id)
+    if detail := find_restart_refusal(seal, {member.state for member in members.values()}):
         return action.build_result(ActionResult.REFUSED, detail)
     action.raise_if_parts_are_unfinished(list(members))
     if len(members) < size:
@@ -486,7 +486,7 @@ def _restart_as_copy(action: _WorkflowAction, new_id: Callable[[], UUID]) -> Wor
             action.build_result(ActionResult.CONFLICT, f"a restart would have {detail}")
         )
     copy_workflow_row(session, action.workflow_id, ids, to=new_workflow_id)
-    mark_restarted(session, action.workflow_id, copy_id=new_workflow_id, now=action.now)
+    seal_restarted(session, action.workflow_id, copy_id=new_workflow_id, now=action.now)
     return action.build_result(
         ActionResult.DONE, jobs=sorted(ids.values()), restarted_as=new_workflow_id
     )

@@ -20,7 +20,7 @@ from backwave_django.store.lease_locks import TRY_LOCK_LEASES, request_cancel
 from backwave_django.store.line_gaps import try_lock_predecessors
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
-from backwave_django.store.workflow_marks import mark_cancelled_if_wholly_owned
+from backwave_django.store.workflow_seals import seal_cancelled_if_wholly_owned
 
 _LATE_JOB_WARNING: Final = (
     "a job of %s was enqueued after its owner was closed, and is cancelled; if it must still run, "
@@ -70,7 +70,7 @@ def stop_jobs(session: Session, job_ids: Sequence[UUID], *, now: datetime) -> se
     cancelled = _cancel_waiting_jobs(session, waiting, now=now)
 
     stopped = [job for job in to_stop if job.id in requested or job.id in cancelled]
-    _mark_workflows(session, stopped, now=now)
+    _seal_workflows(session, stopped, now=now)
     _warn_of_late_jobs(stopped, closed)
     not_locked = set(job_ids) - {job.id for job in locked}
     return not_locked | (running - requested) | ({job.id for job in waiting} - cancelled)
@@ -89,14 +89,14 @@ def _cancel_waiting_jobs(
     return set(free)
 
 
-def _mark_workflows(session: Session, jobs: Collection[_LockedJobRow], *, now: datetime) -> None:
-    """Mark each of the jobs' workflows as cancelled, if all its jobs have the closed owner."""
+def _seal_workflows(session: Session, jobs: Collection[_LockedJobRow], *, now: datetime) -> None:
+    """Seal each of the jobs' workflows as cancelled, if all its jobs have the closed owner."""
     workflows_by_owner: dict[str, set[UUID]] = {}
     for job in jobs:
         if job.workflow is not None:
             workflows_by_owner.setdefault(job.owner, set()).add(job.workflow)
     for owner, workflow_ids in workflows_by_owner.items():
-        mark_cancelled_if_wholly_owned(session, workflow_ids, owner=owner, now=now)
+        seal_cancelled_if_wholly_owned(session, workflow_ids, owner=owner, now=now)
 
 
 def _warn_of_late_jobs(jobs: Collection[_LockedJobRow], closed: Mapping[str, ClosedOwner]) -> None:

@@ -4,7 +4,7 @@ import pytest
 
 from backwave_django.core.claim.tuning import DEFAULT_TUNING
 from backwave_django.core.lifecycle.outcomes import NextCall, OutcomeKind
-from backwave_django.core.limits.kept import add_slot_mark
+from backwave_django.core.limits.kept import add_slot_request
 from tests.conformance.summaries import numbers
 from tests.support.builders import (
     ACTOR,
@@ -43,7 +43,7 @@ def test_job_that_is_released_unstarted_keeps_nothing(store):
     assert numbers(ask(store).jobs) == (2,)
 
 
-def test_holder_wakes_up_behind_the_jobs_that_it_blocks(store):
+def test_keeper_wakes_up_behind_the_jobs_that_it_blocks(store):
     store.enqueue([job_needing_slot(number) for number in range(1, 100)])
     start_and_sleep(store, until=T0 + HOUR)
     result = ask(store)
@@ -51,7 +51,7 @@ def test_holder_wakes_up_behind_the_jobs_that_it_blocks(store):
     assert numbers(ask(store, now=T0 + HOUR).jobs) == (1,)
 
 
-def test_no_more_holders_run_than_a_lowered_number(store):
+def test_no_more_keepers_run_than_a_lowered_number(store):
     store.enqueue([job_needing_slot(number, "pair") for number in (1, 2)])
     start_and_sleep(store, until=T0 + HOUR)
     store.set_limit("pair", number=1, actor=ACTOR, now=T0)
@@ -59,7 +59,7 @@ def test_no_more_holders_run_than_a_lowered_number(store):
 
 
 @pytest.mark.parametrize("end", [succeeded, failed])
-def test_end_of_a_running_holder_frees_one_slot(store, end):
+def test_end_of_a_running_keeper_frees_one_slot(store, end):
     store.enqueue([job_needing_slot(number) for number in (1, 2, 3)])
     (first,) = ask(store).jobs
     store.keep_slot(lease_id=first.lease_id, key="shop:0")
@@ -68,7 +68,7 @@ def test_end_of_a_running_holder_frees_one_slot(store, end):
 
 
 @pytest.mark.parametrize("loses_lease", [False, True])
-def test_holder_keeps_its_slot_when_its_lease_is_lost(subject, loses_lease):
+def test_keeper_keeps_its_slot_when_its_lease_is_lost(subject, loses_lease):
     store = subject.store
     store.enqueue([job_needing_slot(1), job_needing_slot(2, priority=5, due_at=T0 + SECOND)])
     (first,) = ask(store).jobs
@@ -81,7 +81,7 @@ def test_holder_keeps_its_slot_when_its_lease_is_lost(subject, loses_lease):
 
 
 def fill_keys(store, keys, **options_of_first):
-    """Give each key a sleeping holder and a waiting job, and let two pumps see that."""
+    """Give each key a sleeping keeper and a waiting job, and let two pumps see that."""
     store.enqueue([job_needing_slot(1, **options_of_first)])
     store.enqueue([job_needing_slot(1 + key, f"shop:{key}") for key in range(1, keys)])
     start_and_sleep(store, until=T0 + DAY)
@@ -117,16 +117,16 @@ def test_each_pump_learns_of_a_free_slot_within_a_poll(store, keys, end):
     assert numbers(ask(store, pump_id=OTHER_PUMP, now=now).jobs) == (2_000,)
 
 
-def test_slot_of_a_holder_that_moves_to_another_key_is_taken_within_a_poll(store):
+def test_slot_of_a_keeper_that_moves_to_another_key_is_taken_within_a_poll(store):
     fill_keys(store, MANY)
     store.run_now([uid(1)], actor=ACTOR, now=T0)
-    (holder,) = ask(store).jobs
-    call = NextCall("[]", "default", 0, None, None, add_slot_mark("shop:1", "shop:1"))
-    store.report([failed(holder, due_at=T0, next_call=call)], now=T0)
+    (keeper,) = ask(store).jobs
+    call = NextCall("[]", "default", 0, None, None, add_slot_request("shop:1", "shop:1"))
+    store.report([failed(keeper, due_at=T0, next_call=call)], now=T0)
     assert numbers(ask(store, pump_id=OTHER_PUMP).jobs) == (1_000,)
 
 
-def test_holder_that_is_deleted_by_hand_frees_its_slot(subject):
+def test_keeper_that_is_deleted_by_hand_frees_its_slot(subject):
     store = subject.store
     store.enqueue([job_needing_slot(number) for number in (1, 2, 3)])
     start_and_sleep(store, until=T0 + DAY)

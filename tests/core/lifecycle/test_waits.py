@@ -1,4 +1,4 @@
-"""How waits and marks are stored, and which wait or step an operator means."""
+"""How waits and markers are stored, and which wait or step an operator means."""
 
 from datetime import UTC, datetime, timedelta
 from uuid import UUID

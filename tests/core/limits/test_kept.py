@@ -1,14 +1,19 @@
-"""The marks and the slot keys of kept limits."""
+"""The slot requests and the slot keys of kept limits."""
 
 import pytest
 
 from backwave_django.core.bounds import STARVING_AFTER
 from backwave_django.core.claim.ledger import CapacityLedger
 from backwave_django.core.limits.capacity import BlockedSubqueue, Capacity
-from backwave_django.core.limits.kept import add_slot_mark, list_marked_keys, remove_slot_marks
+from backwave_django.core.limits.kept import (
+    add_slot_request,
+    list_requested_slots,
+    remove_slot_requests,
+)
 from backwave_django.core.limits.keys import (
     LimitSpec,
     LimitTable,
+    StoredLimitKey,
     join_keys,
     resolve_limit,
     slot_key,
@@ -19,10 +24,28 @@ from tests.support.builders import SECOND, T0
 
 
 @pytest.mark.parametrize("stored", ["shop:7", join_keys(["shop:7", "vendor"])])
-def test_mark_is_added_once_and_leaves_no_trace(stored):
-    marked = add_slot_mark(stored, "shop:7")
-    assert (list_marked_keys(marked), add_slot_mark(marked, "shop:7")) == (("shop:7",), marked)
-    assert remove_slot_marks(marked) == remove_slot_marks(stored) == stored
+def test_slot_request_is_added_once_and_leaves_no_trace(stored):
+    requesting = add_slot_request(stored, "shop:7")
+    assert (list_requested_slots(requesting), add_slot_request(requesting, "shop:7")) == (
+        ("shop:7",),
+        requesting,
+    )
+    assert remove_slot_requests(requesting) == remove_slot_requests(stored) == stored
+
+
+@pytest.mark.parametrize(
+    ("stored", "keys", "requested_slots"),
+    [
+        ("shop|7", ("shop|7",), ()),
+        ("backwave.keys|0000000001|shop:7|%slot|", ("shop:7",), ("shop:7",)),
+        ("backwave.keys|0000000001|%25slot|a%7Cb|%slot|c|", ("%slot", "a|b", "c"), ("a|b",)),
+        ("backwave.keys|0000000001|a|%slot|b|%slot|", ("a", "b"), ("a", "b")),
+        ("backwave.keys|0000000001|backwave.keys%7Ca|", ("backwave.keys|a",), ()),
+    ],
+)
+def test_stored_key_is_parsed_and_encoded_without_loss(stored, keys, requested_slots):
+    parsed = StoredLimitKey.decode(stored)
+    assert (parsed.keys, parsed.requested_slots, parsed.encode()) == (keys, requested_slots, stored)
 
 
 def test_slots_are_unlimited_once_the_limit_is_no_longer_kept():
@@ -37,8 +60,8 @@ def full_capacity():
     return capacity
 
 
-def test_job_that_waits_for_a_slot_reserves_no_key_that_the_holders_need():
-    key = add_slot_mark(join_keys(["shop:7", "vendor"]), "shop:7")
+def test_job_that_waits_for_a_slot_reserves_no_key_that_the_keepers_need():
+    key = add_slot_request(join_keys(["shop:7", "vendor"]), "shop:7")
     waiter = BlockedSubqueue(Subqueue("default", 0, key=key), T0 - 2 * STARVING_AFTER)
     capacities = {name: full_capacity() for name in ("shop:7", "vendor", slot_key("shop:7"))}
     plan = plan_reservations([waiter], capacities, {}, next_claim_within=SECOND, now=T0)

@@ -133,7 +133,7 @@ def test_each_end_frees_one_slot(harness, end):
     assert started == ["a", "b"]
 
 
-def test_holder_that_expires_frees_its_slot(harness):
+def test_keeper_that_expires_frees_its_slot(harness):
     def fail(name, shop=1):
         note_start(name)
         raise backwave.Snooze(HOUR)
@@ -145,7 +145,7 @@ def test_holder_that_expires_frees_its_slot(harness):
     assert (first.refresh().cause, started) == ("expired", ["a", "b"])
 
 
-def test_holder_keeps_its_slot_through_a_crash(harness):
+def test_keeper_keeps_its_slot_through_a_crash(harness):
     first, _second = enqueue(deploy(kept()), "ab", harness)
     first.send("approval")
     assert harness.crash_pump() == 1
@@ -164,9 +164,9 @@ def test_requeued_job_waits_for_a_new_slot(harness, seconds):
     first.requeue(actor="maria")
     harness.run_until_idle()
     assert len(started) == 1
-    holder = {"a": first, "b": second}[started[0]]
-    assert holder is second or not seconds
-    holder.send("approval")
+    keeper = {"a": first, "b": second}[started[0]]
+    assert keeper is second or not seconds
+    keeper.send("approval")
     harness.run_until_idle()
     assert sorted(started) == ["a", "b"]
 
@@ -212,7 +212,7 @@ def test_rerun_waits_for_a_slot(harness, options):
     assert (Job.objects.count(), started) == (3, [])
 
 
-def test_operators_zero_stops_holders_and_a_higher_number_admits_more(harness):
+def test_operators_zero_stops_keepers_and_a_higher_number_admits_more(harness):
     first, *_ = enqueue(deploy(kept()), "abcd", harness)
     operations.set_limit("exports:*", number=0, actor="maria")
     first.send("approval")
@@ -222,7 +222,7 @@ def test_operators_zero_stops_holders_and_a_higher_number_admits_more(harness):
     assert (first.refresh().state, started) == ("succeeded", list("abc"))
 
 
-def test_blocked_job_keeps_no_slot_of_another_limit_from_the_holder(harness):
+def test_blocked_job_keeps_no_slot_of_another_limit_from_the_keeper(harness):
     job = deploy([backwave.Limit("export-service", 1), kept()])
     first = job.enqueue("a")
     job.options(queue="other").enqueue("b")
@@ -238,7 +238,7 @@ def test_blocked_job_keeps_no_slot_of_another_limit_from_the_holder(harness):
     [None, kept(9, until="returned"), kept(9, "former:*")],
     ids=["none", "returned", "key"],
 )
-def test_jobs_under_way_become_holders_of_a_new_limit_even_if_it_is_full(harness, before):
+def test_jobs_under_way_become_keepers_of_a_new_limit_even_if_it_is_full(harness, before):
     def twice(name, shop=1, ctx=backwave.context()):
         note_start(name)
         ctx.snooze("pause", HOUR)
@@ -322,15 +322,15 @@ def test_gather_refuses_a_part_that_needs_a_key_kept_above_it(harness, is_direct
     )
 
 
-def test_wait_names_the_holders_and_what_they_wait_for(harness, admin_client):
+def test_wait_names_the_keepers_and_what_they_wait_for(harness, admin_client):
     first, second = enqueue(deploy(kept()), "ab", harness)
-    holder = f"kept.export {first.id} keeps a slot. The job is waiting for the event “approval”."
+    keeper = f"kept.export {first.id} keeps a slot. The job is waiting for the event “approval”."
     reason = second.explain()[0]
-    assert (reason.code, holder in reason.text) == ("limit", True)
+    assert (reason.code, keeper in reason.text) == ("limit", True)
     assert "exports:1 is at its limit: 1 of 1 jobs are under way" in reason.text
     assert "limit" not in [each.code for each in first.explain()]
     for page in ("limit/", f"job/{second.id}/change/"):
-        assert holder in admin_client.get(f"/admin/backwave/{page}").content.decode()
+        assert keeper in admin_client.get(f"/admin/backwave/{page}").content.decode()
 
 
 def severe_alerts(harness):
@@ -362,7 +362,7 @@ def test_health_allows_a_long_sleep(harness):
     assert severe_alerts(harness) == []
 
 
-def test_health_finds_holders_that_gather_each_others_keys(harness):
+def test_health_finds_keepers_that_gather_each_others_keys(harness):
     part = backwave.job("kept.part", limit=kept())(lambda shop: shop)
 
     def cross(shop, ctx=backwave.context()):
@@ -403,7 +403,7 @@ def test_real_pumps_never_have_more_under_way_than_the_number(is_async):
 
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.slow
-def test_drain_ends_while_jobs_wait_behind_a_sleeping_holder():
+def test_drain_ends_while_jobs_wait_behind_a_sleeping_keeper():
     deploy(kept()).enqueue_many([("a",), ("b",)])
     with RunningNode(stop=PumpStopConditions(when_idle=True)) as node:
         node.join()

@@ -20,7 +20,7 @@ def test_quiet_events_end_a_wait_once_there_are_enough() -> None:
 
     def slip() -> None:
         for _ in range(500):
-            inbox.put_with_batched_wakeup(e.Ticked())
+            inbox.put_with_deferred_wakeup(e.Ticked())
 
     for _ in range(20):
         threads = [threading.Thread(target=slip) for _ in range(4)]
@@ -37,6 +37,6 @@ def test_quiet_events_end_a_wait_once_there_are_enough() -> None:
 def test_wait_returns_the_queued_events_after_its_timeout() -> None:
     inbox = Inbox()
     assert inbox.wait(seconds=0.001) == []
-    inbox.put_with_batched_wakeup(e.Ticked())
+    inbox.put_with_deferred_wakeup(e.Ticked())
     assert not inbox.sleep(seconds=0.001, at_least=2)
     assert inbox.wait(seconds=LONG) == [e.Ticked()]

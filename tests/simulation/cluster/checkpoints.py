@@ -16,8 +16,8 @@ from backwave_django.core.driver.commands import CancelReason
 from backwave_django.core.lifecycle.checkpoints import Checkpoint, FailureCounts
 from backwave_django.core.signals import Cancelled, Released
 from backwave_django.jobs.payload.codec import decode
-from backwave_django.jobs.runtime.calls import RememberedCalls
 from backwave_django.jobs.runtime.checkpoints import AttemptCheckpoints
+from backwave_django.jobs.runtime.remembered_calls import RememberedCalls
 
 if TYPE_CHECKING:
     from backwave_django.jobs.runtime.cancellation import AttemptSignals

@@ -19,10 +19,10 @@ from backwave_django.core.lifecycle.outcomes import OutcomeKind
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState
 from backwave_django.core.signals import Cancelled, Released, Suspended
 from backwave_django.jobs import ports
-from backwave_django.jobs.runtime.calls import RememberedCalls
 from backwave_django.jobs.runtime.checkpoints import AttemptCheckpoints
 from backwave_django.jobs.runtime.durable.waits import DurableWaits
 from backwave_django.jobs.runtime.progress import AttemptProgress
+from backwave_django.jobs.runtime.remembered_calls import RememberedCalls
 from tests.simulation.cluster.checkpoints import (
     COMMIT_FAILURE_RATE,
     UNCONFIRMED_COMMIT_RATE,

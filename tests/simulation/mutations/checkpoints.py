@@ -17,7 +17,7 @@ CHECKPOINTS = (
     ),
     Mutation(
         "a stored answer is not looked for",
-        "jobs.runtime.calls:RememberedCalls.begin",
+        "jobs.runtime.remembered_calls:RememberedCalls.begin",
         "checkpoints.take(name)",
         "None",
     ),

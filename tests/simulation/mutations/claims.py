@@ -40,8 +40,8 @@ CLAIMS = (
         "",
     ),
     Mutation(
-        "a sleeping holder keeps no slot",
-        "memory_store.kept_slots:list_holders",
+        "a sleeping keeper keeps no slot",
+        "memory_store.kept_slots:list_keepers",
         "not job.terminal_at",
         "job.state == 'leased'",
     ),
@@ -59,7 +59,7 @@ CLAIMS = (
     ),
     Mutation(
         "a call takes jobs of any key",
-        "claim.calls:_group_of",
+        "claim.calls:_cohort_of",
         "job.batch_key",
         "None",
     ),

@@ -191,15 +191,15 @@ DRIVER = (
     ),
     Mutation(
         "a job that was lost before is held back",
-        "driver.batching:ShortJobBatcher.choose_thread_limits",
+        "driver.short_jobs:ShortJobTracker.choose_thread_limits",
         "job.at_most_once or job.lost or job.deadline",
         "False",
     ),
     Mutation(
         "outcomes are gathered without end",
-        "driver.batching:ShortJobBatcher.choose_thread_limits",
-        "now + OUTCOME_BATCH_WINDOW",
-        "now + 100 * OUTCOME_BATCH_WINDOW",
+        "driver.short_jobs:ShortJobTracker.choose_thread_limits",
+        "now + MAX_OUTCOME_DELAY",
+        "now + 100 * MAX_OUTCOME_DELAY",
     ),
     Mutation(
         "slots are not replaced",

@@ -8,7 +8,7 @@ from zlib import crc32
 
 from backwave_django.core.lifecycle.job import LeasedJob, NewJob
 from backwave_django.core.lifecycle.states import Cause, JobState
-from backwave_django.core.limits.kept import has_slot_mark
+from backwave_django.core.limits.kept import has_slot_request
 from tests.simulation.oracles.invariants import invariant
 from tests.simulation.plans import Behaviour, Plan
 
@@ -33,7 +33,7 @@ def with_batches(rng: Random, plan: Plan) -> Plan:
 
 def with_batch_key(plan: Plan, number: int, job: NewJob) -> NewJob:
     """Return a job of the plan with its key, if its type has a batch."""
-    if job.wire_name not in plan.batching or has_slot_mark(job.limit_key):
+    if job.wire_name not in plan.batching or has_slot_request(job.limit_key):
         return job
     wait = 500 * (job.wire_name == "twice")
     key = f"{wait}:{crc32(repr(_merge_key(job)).encode())}"

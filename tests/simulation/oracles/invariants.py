@@ -424,7 +424,7 @@ def requeues_restore_dependents(step: Step) -> Iterator[str]:
             job = tables.jobs.get(child)
             if job is None or job.cause != "parent" or edge.mode is not EdgeMode.ON_SUCCESS:
                 continue
-            if tables.mark_of(job.new.workflow):
+            if tables.seal_of(job.new.workflow):
                 continue  # No requeue runs a step of a cancelled or restarted workflow.
             edges = tables.parents[child].values()
             doomed = any(

@@ -10,7 +10,7 @@ from random import Random  # noqa: TID251 - seeded by the caller
 from backwave_django.core.errors import StoreUnavailable
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.states import JobState
-from backwave_django.core.limits.kept import add_slot_mark, list_marked_keys
+from backwave_django.core.limits.kept import add_slot_request, list_requested_slots
 from backwave_django.core.limits.keys import job_limit_keys, join_keys
 from tests.simulation.oracles.invariants import invariant
 from tests.simulation.plans import Action, JobPlan, Plan
@@ -54,7 +54,7 @@ def _draw_job(rng: Random, plan: Plan, number: int, key_count: int) -> JobPlan:
         queue=rng.choice(("a", "a", "b")),
         priority=rng.choice((0, 0, 10)),
         deadline=rng.choice((None, None, None, rng.uniform(1, 15))),
-        limit_key=add_slot_mark(join_keys(rng.choice(([key], [key], ["k1", key]))), key),
+        limit_key=add_slot_request(join_keys(rng.choice(([key], [key], ["k1", key]))), key),
         bodies=[(rng.choice(_BEHAVIOURS), rng.random(), True) for _ in range(rng.randint(0, 3))],
     )
 
@@ -69,14 +69,15 @@ def try_take_slot(node: Node, job: LeasedJob) -> bool:
     row = tables.jobs.get(job.job_id)
     if row is None or world.faults.is_cut_off(node.number, world.time):
         return False
-    if list_marked_keys(job.limit_key):
+    if list_requested_slots(job.limit_key):
         try:
             return world.store.keep_slot(lease_id=job.lease_id, key=keys[0])
         except StoreUnavailable:
             return False
     if row.kept_key is None and (lease := tables.leases.get(job.lease_id)):
-        # The job was requeued or copied, and is rekeyed. Only a claim counts a lease's mark.
-        row.new = replace(row.new, limit_key=add_slot_mark(lease.limit_key, keys[0]))
+        # The job was requeued or copied, and is rekeyed. Only a claim counts a lease's slot
+        # request.
+        row.new = replace(row.new, limit_key=add_slot_request(lease.limit_key, keys[0]))
     return row.kept_key is not None
 
 
@@ -84,23 +85,23 @@ def try_take_slot(node: Node, job: LeasedJob) -> bool:
 def no_new_job_starts_while_the_slots_are_kept(step: Step) -> Iterator[str]:
     if step.kind != "Claim":
         return
-    for key in {key for job in step.answer.jobs for key in list_marked_keys(job.limit_key)}:
+    for key in {key for job in step.answer.jobs for key in list_requested_slots(job.limit_key)}:
         jobs = step.tables.jobs.values()
         under_way = {job.id for job in jobs if job.kept_key == key and job.terminal_at is None}
         under_way |= {
-            lease.job_id for lease in step.leases if key in list_marked_keys(lease.limit_key)
+            lease.job_id for lease in step.leases if key in list_requested_slots(lease.limit_key)
         }
         if len(under_way) > step.effective_limit(key).number:
             yield f"key {key} has the jobs {sorted(job_id.int for job_id in under_way)}"
 
 
-@invariant("holder-needs-no-slot")
-def no_holder_waits_for_a_slot(step: Step) -> Iterator[str]:
+@invariant("keeper-needs-no-slot")
+def no_keeper_waits_for_a_slot(step: Step) -> Iterator[str]:
     for job_id, _before, after in step.changed:
         job = step.tables.jobs[job_id]
         if (
             after.state is JobState.SCHEDULED
             and job.kept_key
-            and list_marked_keys(job.new.limit_key)
+            and list_requested_slots(job.new.limit_key)
         ):
             yield f"job {job_id.int} keeps {job.kept_key}, and has the key {job.new.limit_key}"

@@ -9,7 +9,7 @@ from uuid import UUID
 from backwave_django.core.bounds import EXIT_GRACE, TIMEOUT_GRACE_PERIOD
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
-from backwave_django.core.driver.batching import OUTCOME_BATCH_WINDOW
+from backwave_django.core.driver.short_jobs import MAX_OUTCOME_DELAY
 from backwave_django.core.lifecycle.leases import RenewalStatus
 from backwave_django.core.lifecycle.outcomes import ReportStatus
 from backwave_django.core.lifecycle.states import JobState
@@ -208,7 +208,7 @@ class NodeChecker:
         buffered = driver._held.buffered
         excused = driver._contact.retry_at is not None or driver._has_released
         if buffered and driver.ends_before_report and not excused:
-            soon = driver.wake_at <= node.now() + OUTCOME_BATCH_WINDOW + timedelta(milliseconds=10)
+            soon = driver.wake_at <= node.now() + MAX_OUTCOME_DELAY + timedelta(milliseconds=10)
             at_most_once_types = self._world.plan.at_most_once
             jobs = self._world.store.tables.jobs
             at_stake = any(

@@ -9,7 +9,7 @@ import pytest
 from django.db import connection
 
 from backwave_django import models
-from backwave_django.core.limits.kept import add_slot_mark
+from backwave_django.core.limits.kept import add_slot_request
 from backwave_django.core.limits.keys import DeclaredLimits, LimitSpec, LimitTable, join_keys
 from backwave_django.core.limits.rates import Rate
 from backwave_django.models.queue import Hold
@@ -51,7 +51,7 @@ BLOCKS = {
     "rate per key": ("daily:{}",),
     "hold": ("customer:{}",),
     "paused type": ("shipping:{}",),
-    "sleeping holder": ("kept:{}",),
+    "sleeping keeper": ("kept:{}",),
 }
 SPREADS = {
     "one key": lambda _number: 0,
@@ -72,7 +72,7 @@ BACKLOGS_IN_CI = {
     ("shared quota", "key per job", 100),
     ("rate per key", "key per job", 1),
     ("hold", "one key", 1),
-    ("sleeping holder", "key per job", 1),
+    ("sleeping keeper", "key per job", 1),
     ("paused type", "key per customer", 100),
 }
 
@@ -149,7 +149,7 @@ class Pump:
             assert len(self.store.claim(request, now=self.now).jobs) == 1
         elif kind == "paused type":
             self.store.pause_job_type("shop.blocked", until=None, actor=ACTOR, now=self.now)
-        elif kind == "sleeping holder":
+        elif kind == "sleeping keeper":
             new_keys = keys - set(models.Job.objects.values_list("kept_key", flat=True))
             # An update would leave dead rows, which a vacuum cannot always remove.
             models.Job.objects.bulk_create(
@@ -169,7 +169,7 @@ class Pump:
 
 def _stored_key(keys):
     stored = join_keys(keys)
-    return add_slot_mark(stored, keys[0]) if keys[0].startswith("kept:") else stored
+    return add_slot_request(stored, keys[0]) if keys[0].startswith("kept:") else stored
 
 
 def _remove_dead_rows():

@@ -12,8 +12,8 @@ from backwave_django.core.claim.tuning import ClaimTuning
 from backwave_django.core.limits.keys import LimitTable
 from backwave_django.core.limits.spending import Expense
 from backwave_django.store import PumpStore, default_store
-from backwave_django.store.claim.capacity import SELECT_LIMIT_USAGE, SELECT_LIMIT_USAGE_WITH_HOLDERS
-from backwave_django.store.claim.freed_slots import SELECT_ENDED_HOLDERS
+from backwave_django.store.claim.capacity import SELECT_LIMIT_USAGE, SELECT_LIMIT_USAGE_WITH_KEEPERS
+from backwave_django.store.claim.freed_slots import SELECT_ENDED_KEEPERS
 from backwave_django.store.claim.pages import (
     SELECT_DUE_JOBS_PAGE,
     SELECT_NEWEST_PAGE,
@@ -183,11 +183,11 @@ def test_each_read_of_keyed_jobs_has_its_own_index_whatever_the_statistics_say(
 
 @pytest.mark.database("postgresql")
 @pytest.mark.parametrize("history", HISTORIES)
-def test_holders_are_read_in_their_own_index(store: PumpStore, history: str) -> None:
+def test_keepers_are_read_in_their_own_index(store: PumpStore, history: str) -> None:
     analyze_beside(HISTORIES[history]())
     default_store().enqueue([job_needing_slot(1, priority=9)])
     assert ask(store).jobs
-    for statement in (SELECT_LIMIT_USAGE_WITH_HOLDERS.of_table, SELECT_ENDED_HOLDERS):
+    for statement in (SELECT_LIMIT_USAGE_WITH_KEEPERS.of_table, SELECT_ENDED_KEEPERS):
         plan = kept_plan(store, statement)
         of_jobs = [node for node in plan if node.get("Relation Name") == "backwave_job"]
         assert (indexes(of_jobs), unbounded(of_jobs)) == ({"backwave_job_kept"}, [])

@@ -34,9 +34,9 @@ class MemoryCallTables:
 
     def _may_follow(self, job, call):
         new, now = job.new, self._now
-        group = (new.batch_key, new.queue, -new.priority, job.spent, job.lost, new.limit_key)
+        cohort = (new.batch_key, new.queue, -new.priority, job.spent, job.lost, new.limit_key)
         return (
-            group == call.group
+            cohort == call.cohort
             and (job.due_at, job.id) > (call.leader.due_at, call.leader.job_id)
             and job.due_at <= (now if job.run else call.latest_due_time(now=now))
             and (job.deadline is None or job.deadline > now)

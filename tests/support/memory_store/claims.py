@@ -14,7 +14,7 @@ from backwave_django.core.claim.tables import JobsPage, Level, ShelfPosition, Su
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.limits.capacity import Capacity
-from backwave_django.core.limits.kept import list_marked_keys
+from backwave_django.core.limits.kept import list_requested_slots
 from backwave_django.core.limits.keys import (
     UNLIMITED,
     LimitTable,
@@ -202,10 +202,10 @@ class MemoryClaimTables:
             for lease in tables.leases.values()
             if lease.leader is None
             if key in queue_and_limit_keys(lease.queue, lease.limit_key)
-            or key in map(slot_key, list_marked_keys(lease.limit_key))
+            or key in map(slot_key, list_requested_slots(lease.limit_key))
         ]
-        holders = kept_slots.list_holders(tables, key)
-        running += [job.new.queue for job in holders]
+        keepers = kept_slots.list_keepers(tables, key)
+        running += [job.new.queue for job in keepers]
         declared = self._request.declared.limits
         limit = resolve_limit(key, chosen=LimitTable(tables.limits), declared=declared)
         return Capacity(
@@ -214,7 +214,7 @@ class MemoryClaimTables:
             overridden=limit.overridden,
             is_rate_by_operator=limit.is_rate_by_operator,
             running=len(running),
-            sleeping=sum(job.state is not JobState.LEASED for job in holders),
+            sleeping=sum(job.state is not JobState.LEASED for job in keepers),
             queues=set(running),
             bucket=tables.buckets.get(key),
             held_until=tables.holds[key] if tables.holds.get(key, now) > now else None,

@@ -362,8 +362,8 @@ class OperatorActions:
             return ActionResult.REFUSED, problem
         if job.state not in REQUEUEABLE_STATES:
             return _refusal_for_state(job, "requeued")
-        if mark := self._tables.mark_of(job.new.workflow):
-            return ActionResult.REFUSED, mark.requeue_refusal
+        if seal := self._tables.seal_of(job.new.workflow):
+            return ActionResult.REFUSED, seal.requeue_refusal
         edges = non_gather_edges_into(self._tables, job.id)
         states = {edge.parent: self._tables.state_of(edge.parent) for edge in edges}
         failed = {

@@ -41,8 +41,8 @@ def stop_jobs(tables, job_ids, *, now):
             continue
         members = [job for job in tables.jobs.values() if job.new.workflow == flow]
         is_whole = all(job.new.owner == owner for job in members)
-        marked_at = tables.workflows[flow].cancelled_at
-        if is_whole and (marked_at is None or marked_at > now):
+        sealed_at = tables.workflows[flow].cancelled_at
+        if is_whole and (sealed_at is None or sealed_at > now):
             tables.change_workflow(flow, cancelled_at=now)
     return skipped
 

@@ -12,7 +12,7 @@ from backwave_django.core.claim.memory import ClaimCache
 from backwave_django.core.lifecycle.job import EdgeMode
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState
-from backwave_django.core.lifecycle.workflow_marks import WorkflowMark
+from backwave_django.core.lifecycle.workflow_seals import WorkflowSeal
 from backwave_django.core.limits.holds import Outage
 from backwave_django.core.limits.keys import DeclaredLimits, LimitTable, resolve_limit
 from tests.support.core.transitions import is_legal_transition
@@ -240,12 +240,12 @@ class Tables:
         """Return whether a job must not run, because its owner is closed."""
         return job.new.owner in self.closed_owners and job.new.exemption is None
 
-    def mark_of(self, workflow_id: UUID | None) -> WorkflowMark | None:
-        """Return the mark of a workflow that was cancelled or restarted."""
+    def seal_of(self, workflow_id: UUID | None) -> WorkflowSeal | None:
+        """Return the seal of a workflow that was cancelled or restarted."""
         row = self.workflows.get(workflow_id)
         if row is None or row.cancelled_at is None:
             return None
-        return WorkflowMark(workflow_id, row.restarted_as)
+        return WorkflowSeal(workflow_id, row.restarted_as)
 
     def change_workflow(self, workflow_id, **values) -> None:
         """Set columns of a workflow's row."""

@@ -16,9 +16,9 @@ from backwave_django.core.lifecycle.states import (
     Cause,
     JobState,
 )
-from backwave_django.core.lifecycle.workflow_marks import (
+from backwave_django.core.lifecycle.workflow_seals import (
     ONLY_REOPENED,
-    choose_time_of_mark,
+    choose_time_of_seal,
     find_restart_refusal,
     find_retry_refusal,
 )
@@ -105,27 +105,27 @@ class WorkflowActions:
         waiting = [job for job in self._members if job.state in CANCELLABLE_STATES]
         running = [lease for job in self._members if (lease := tables.lease_of.get(job.id))]
         earlier = [job.terminal_at for job in self._members if job.cause is Cause.OPERATOR]
-        now = choose_time_of_mark(earlier, now=self._now)
+        now = choose_time_of_seal(earlier, now=self._now)
         cancel_and_relink(tables, waiting, cause=Cause.OPERATOR, at=now)
         for lease in running:
             lease.cancel_requested = True
         settle_dependents(tables, [job.id for job in waiting], now=now)
         affected = [*(job.id for job in waiting), *(lease.job_id for lease in running)]
-        is_marked = tables.workflows[self._id].cancelled_at is not None
+        is_sealed = tables.workflows[self._id].cancelled_at is not None
         may_come_back = any(map(is_retryable, self._states().values()))
-        if not affected and (is_marked or not may_come_back):
+        if not affected and (is_sealed or not may_come_back):
             return self._build_result(ActionResult.REFUSED, NOTHING_TO_CANCEL)
-        if not is_marked or tables.workflows[self._id].cancelled_at > now:
+        if not is_sealed or tables.workflows[self._id].cancelled_at > now:
             tables.change_workflow(self._id, cancelled_at=now)
         result = ActionResult.REQUESTED if running and not waiting else ActionResult.DONE
         return self._build_result(result, jobs=sorted(affected))
 
     def _retry(self, scope: RetryScope) -> WorkflowAnswer:
         tables = self._tables
-        mark = tables.mark_of(self._id)
-        if refusal := find_retry_refusal(mark, {job.state for job in self._members}):
+        seal = tables.seal_of(self._id)
+        if refusal := find_retry_refusal(seal, {job.state for job in self._members}):
             return self._build_result(ActionResult.REFUSED, refusal)
-        is_cancelled = mark is not None
+        is_cancelled = seal is not None
         edges = self._edges()
         member_ids = {job.id for job in self._members}
         outside = {
@@ -184,7 +184,7 @@ class WorkflowActions:
         tables = self._tables
         row = tables.workflows[self._id]
         if refusal := find_restart_refusal(
-            tables.mark_of(self._id), {job.state for job in self._members}
+            tables.seal_of(self._id), {job.state for job in self._members}
         ):
             return self._build_result(ActionResult.REFUSED, refusal)
         if len(self._members) < row.size:
@@ -227,11 +227,11 @@ class WorkflowActions:
     def _states(self) -> dict[UUID, StateAndCause]:
         row = self._tables.workflows[self._id]
 
-        def ended_before_mark(job):
+        def ended_before_seal(job):
             return bool(row.cancelled_at and job.terminal_at and job.terminal_at < row.cancelled_at)
 
         return {
-            job.id: StateAndCause(_require_state(job), job.cause, ended_before_mark(job))
+            job.id: StateAndCause(_require_state(job), job.cause, ended_before_seal(job))
             for job in self._members
         }
 

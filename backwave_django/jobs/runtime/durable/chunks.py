@@ -29,7 +29,6 @@ from backwave_django.core.lifecycle.checkpoints import (
 )
 from backwave_django.core.strings import is_storable
 from backwave_django.jobs.payload.codec import decode, encode
-from backwave_django.jobs.runtime.calls import current_remembered_call
 from backwave_django.jobs.runtime.checkpoints import AttemptCheckpoints
 from backwave_django.jobs.runtime.durable.chunk_positions import (
     LAST_PK_KEY,
@@ -55,6 +54,7 @@ from backwave_django.jobs.runtime.durable.chunks_by_pk import (
     yields_models,
 )
 from backwave_django.jobs.runtime.durable.remaining import UnpageableRows
+from backwave_django.jobs.runtime.remembered_calls import current_remembered_call
 
 #: Takes the number of finished rows, and a function for their total, which may cost a query.
 type _ProgressCallback = Callable[[int, Callable[[], int | None]], None]

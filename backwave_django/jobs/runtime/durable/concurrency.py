@@ -41,19 +41,19 @@ from backwave_django.core.lifecycle.checkpoints import (
     checkpoint_kind,
 )
 from backwave_django.core.signals import CancelReason, Released
-from backwave_django.jobs.runtime.calls import (
-    CallCancelled,
+from backwave_django.jobs.runtime.calls import CallCancelled
+from backwave_django.jobs.runtime.cancellation import AttemptSignals
+from backwave_django.jobs.runtime.checkpoints import AttemptCheckpoints
+from backwave_django.jobs.runtime.durable import tasks
+from backwave_django.jobs.runtime.durable.tasks import Task
+from backwave_django.jobs.runtime.durable.waits import DurableWaits, PendingWait
+from backwave_django.jobs.runtime.remembered_calls import (
     CallSite,
     RememberedCall,
     RememberedCalls,
     current_remembered_call,
     warn_about_unsaved_result,
 )
-from backwave_django.jobs.runtime.cancellation import AttemptSignals
-from backwave_django.jobs.runtime.checkpoints import AttemptCheckpoints
-from backwave_django.jobs.runtime.durable import tasks
-from backwave_django.jobs.runtime.durable.tasks import Task
-from backwave_django.jobs.runtime.durable.waits import DurableWaits, PendingWait
 from backwave_django.logs import warn_in_job as warn
 
 #: A task that works this long without a step counts as a background task, and blocks no other

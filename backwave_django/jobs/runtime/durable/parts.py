@@ -25,7 +25,7 @@ from backwave_django.core.errors import InvalidOption, UndecodablePayload
 from backwave_django.core.lifecycle.checkpoints import Checkpoint, ReplayMarker
 from backwave_django.core.lifecycle.job import NewJob
 from backwave_django.core.lifecycle.states import Cause, JobState
-from backwave_django.core.limits.kept import list_marked_keys
+from backwave_django.core.limits.kept import list_requested_slots
 from backwave_django.jobs.payload.codec import encode
 from backwave_django.jobs.payload.extended_types import IntWithMetadata
 from backwave_django.jobs.records import JobProgress, JobRecord, build_progress, get_stored_data
@@ -62,13 +62,13 @@ def refuse_parts_that_need_kept_keys(
     needs the same key, waiting jobs can fill all slots. This raises even while slots are free,
     because otherwise the job would pass its tests, and deadlock under load.
     """
-    needed = {key: part.wire_name for part in parts for key in list_marked_keys(part.limit_key)}
+    needed = {key: part.wire_name for part in parts for key in list_requested_slots(part.limit_key)}
     if not needed:
         return
-    for key, holder in find_kept_keys().items():
+    for key, keeper in find_kept_keys().items():
         if key in needed:
             hint = (
-                f"needs a slot of the limit key {key!r}, but {holder} keeps one while it waits "
+                f"needs a slot of the limit key {key!r}, but {keeper} keeps one while it waits "
                 "for this part, so they could deadlock: give the part another limit key, or none"
             )
             raise InvalidOption("calls", needed[key], hint)

@@ -20,13 +20,13 @@ from backwave_django.core.signals import (
     GiveUp,
     Suspended,
 )
-from backwave_django.jobs.runtime.calls import RememberedCalls
 from backwave_django.jobs.runtime.cancellation import AttemptSignals
 from backwave_django.jobs.runtime.checkpoints import AttemptCheckpoints
 from backwave_django.jobs.runtime.durable.chunks import ResumableChunkLoops
 from backwave_django.jobs.runtime.durable.concurrency import StepScheduler
 from backwave_django.jobs.runtime.durable.waits import DurableWaits
 from backwave_django.jobs.runtime.progress import AttemptProgress
+from backwave_django.jobs.runtime.remembered_calls import RememberedCalls
 
 
 class DurableSteps:

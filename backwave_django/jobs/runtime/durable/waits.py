@@ -46,7 +46,6 @@ from backwave_django.jobs.handles import JobHandle, guard_output, raise_unless_s
 from backwave_django.jobs.ids import new_id
 from backwave_django.jobs.payload.codec import decode, encode
 from backwave_django.jobs.records import JobRecord
-from backwave_django.jobs.runtime.calls import RememberedCalls, current_remembered_call
 from backwave_django.jobs.runtime.checkpoints import AttemptCheckpoints
 from backwave_django.jobs.runtime.durable.choices import encode_choices
 from backwave_django.jobs.runtime.durable.parts import (
@@ -58,6 +57,7 @@ from backwave_django.jobs.runtime.durable.parts import (
     refuse_parts_that_need_kept_keys,
 )
 from backwave_django.jobs.runtime.progress import AttemptProgress
+from backwave_django.jobs.runtime.remembered_calls import RememberedCalls, current_remembered_call
 from backwave_django.jobs.tags import carry_hooks
 from backwave_django.jobs.validators import check_wait_name, validate_instant
 from backwave_django.logs import warn_of_mistake

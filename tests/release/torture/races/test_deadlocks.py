@@ -11,7 +11,7 @@ import backwave_django as backwave
 from backwave_django import operations
 from backwave_django.core.actions import ActionAnswer, ActionResult
 from backwave_django.models import Job, OperatorAction
-from backwave_django.operations.batches import SideEffects
+from backwave_django.operations.slices import SideEffects
 from backwave_django.operations.trial_requeues import start_trial_requeue
 from backwave_django.store import default_store
 from tests.conformance.subjects import other_transaction

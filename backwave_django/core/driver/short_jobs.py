@@ -1,9 +1,9 @@
-"""Batching: short jobs share a few threads, and their outcomes are reported together.
+"""Short jobs share a few threads, and their outcomes are reported together.
 
 Threads that compute slow each other down, because they pass the GIL on at each database call. So
 short jobs that mostly compute share a few threads, and are *held back* until one is free. While
 jobs are held back, the pump has no use for new ones. It therefore delays its report and its next
-claim, and each round trip carries a fuller batch.
+claim, and each round trip carries more jobs.
 
 If no held-back job has been able to start for 15 ms, the pump starts them all. A held-back job's
 timeout has not begun, and a crash costs it no attempt. A job is never held back if it has
@@ -18,12 +18,12 @@ from uuid import UUID
 from backwave_django.core.lifecycle.job import LeasedJob
 
 #: How long outcomes wait after a claim.
-OUTCOME_BATCH_WINDOW: Final = timedelta(milliseconds=50)
+MAX_OUTCOME_DELAY: Final = timedelta(milliseconds=50)
 #: The number of waiting jobs that keeps one thread busy during a round trip.
 QUEUED_JOBS_PER_THREAD: Final = 3
 
 
-class ShortJobBatcher:
+class ShortJobTracker:
     """Tracks a pump's short jobs that queue for a few threads, to record their outcomes together.
 
     ``threads`` maps each job type to the number of its threads that keep one CPU core busy.
@@ -60,7 +60,7 @@ class ShortJobBatcher:
             threads = max(thread_limits.values())
             # One thread finishes its short jobs faster than a round trip, so no jobs need to queue.
             self._refill_threshold = 0 if threads == 1 else self._compute_refill_threshold(threads)
-            self.until = self.until or now + OUTCOME_BATCH_WINDOW
+            self.until = self.until or now + MAX_OUTCOME_DELAY
         return thread_limits
 
     def _compute_refill_threshold(self, threads: int) -> int:
@@ -86,6 +86,7 @@ class ShortJobBatcher:
             self._held_back.intersection_update(running)
         if self.until and (now >= self.until or self.jobs_left_before_report() <= 0):
             self.until = None
-            # Forget the jobs that are still running, or each later batch would wait for a slow one.
+            # Forget the jobs that are still running, or each later report would wait for a slow
+            # one.
             if not self._refill_threshold:
                 self._held_back.clear()

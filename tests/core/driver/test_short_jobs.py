@@ -60,13 +60,13 @@ def test_job_that_must_start_promptly_is_not_held_back():
 
 
 @pytest.mark.parametrize(
-    ("slots", "threads", "batch"), [(30, 2, 24), (20, 2, 14), (8, 2, 6), (8, 4, 4)]
+    ("slots", "threads", "reported"), [(30, 2, 24), (20, 2, 14), (8, 2, 6), (8, 4, 4)]
 )
-def test_outcomes_wait_until_only_a_reserve_of_jobs_is_left(slots, threads, batch):
+def test_outcomes_wait_until_only_a_reserve_of_jobs_is_left(slots, threads, reported):
     driver, _ = begun(*many(slots), threads=threads)
-    assert driver.ends_before_report == batch
-    assert end(driver, *range(1, batch)) == []
-    assert end(driver, batch) == [batch]
+    assert driver.ends_before_report == reported
+    assert end(driver, *range(1, reported)) == []
+    assert end(driver, reported) == [reported]
 
 
 def test_short_jobs_are_reported_all_together():
@@ -83,7 +83,7 @@ def test_outcomes_wait_only_briefly_for_a_slow_job(threads):
     assert end(driver, 2, now=at(0.05)) == [2]
 
 
-def test_later_batches_do_not_wait_for_a_slow_job():
+def test_later_reports_do_not_wait_for_a_slow_job():
     driver, _ = begun(*many(3), threads=1)
     later = at(0.05)
     assert end(driver, 1, 2, now=later) == [2]

@@ -1,11 +1,11 @@
 """What a workflow remembers of operators: that it was cancelled or restarted, or has lost a job.
 
-Cancelling or restarting a workflow *marks* it, by setting ``cancelled_at`` in its row. A requeue
-refuses the jobs of a marked workflow, so that requeuing the failures of an outage does not start
-the workflow again. A retry of a cancelled workflow *lifts* the mark.
+Cancelling or restarting a workflow *seals* it, by setting ``cancelled_at`` in its row. A requeue
+refuses the jobs of a sealed workflow, so that requeuing the failures of an outage does not start
+the workflow again. A retry of a cancelled workflow *lifts* the seal.
 
-A requeue reads the mark only after it has locked its jobs, and a cancellation locks the workflow's
-unsuccessful jobs before it sets the mark. So either the requeue sees the mark, or the cancellation
+A requeue reads the seal only after it has locked its jobs, and a cancellation locks the workflow's
+unsuccessful jobs before it sets the seal. So either the requeue sees the seal, or the cancellation
 sees the requeued job.
 """
 
@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 from uuid import UUID
 
 from backwave_django.core.lifecycle.states import JobState
-from backwave_django.core.lifecycle.workflow_marks import WorkflowMark
+from backwave_django.core.lifecycle.workflow_seals import WorkflowSeal
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import IdRow, Statement
 
@@ -26,12 +26,12 @@ class _MemberRow(NamedTuple):
     restarted_as: UUID | None
 
 
-class _MarkRow(NamedTuple):
+class _SealRow(NamedTuple):
     restarted_as: UUID | None
 
 
 # A restarted workflow may be stored without ``cancelled_at``, which release 2.0 could clear.
-_SELECT_JOBS_OF_MARKED_WORKFLOWS: Final = Statement(
+_SELECT_JOBS_OF_SEALED_WORKFLOWS: Final = Statement(
     """
 SELECT j.id, j.workflow,
   (SELECT w.restarted_as FROM {workflow} w WHERE w.id = j.workflow) AS restarted_as
@@ -41,13 +41,13 @@ FROM {job} j{index:PRIMARY} WHERE j.id {any:jobs}
 """,
     _MemberRow,
 )
-_SELECT_MARK: Final = Statement(
+_SELECT_SEAL: Final = Statement(
     "SELECT restarted_as FROM {workflow}"
     " WHERE id = %(flow)s AND (cancelled_at IS NOT NULL OR restarted_as IS NOT NULL)",
-    _MarkRow,
+    _SealRow,
 )
 # MySQL assigns from left to right, so ``was_cancelled`` must come first.
-_MARK_RESTARTED: Final = Statement(
+_SEAL_RESTARTED: Final = Statement(
     """
 UPDATE {workflow} SET was_cancelled = (cancelled_at IS NOT NULL),
   cancelled_at = COALESCE(cancelled_at, %(now)s), restarted_as = %(copy)s
@@ -57,12 +57,12 @@ WHERE id = %(flow)s
 _LINK_TO_ORIGINAL: Final = Statement(
     "UPDATE {workflow} SET restart_of = %(flow)s WHERE id = %(copy)s"
 )
-# If several pumps stop the jobs of a closed owner, the mark must be as early as the first of them.
-_MARK_CANCELLED: Final = Statement(
+# If several pumps stop the jobs of a closed owner, the seal must be as early as the first of them.
+_SEAL_CANCELLED: Final = Statement(
     "UPDATE {workflow}{index:PRIMARY} SET cancelled_at = %(now)s"
     " WHERE id {any:flows} AND (cancelled_at IS NULL OR cancelled_at > %(now)s)"
 )
-_SELECT_UNMARKED_WORKFLOWS_OF_OWNER: Final = Statement(
+_SELECT_UNSEALED_WORKFLOWS_OF_OWNER: Final = Statement(
     """
 SELECT w.id FROM {workflow} w WHERE w.id {any:flows}
   AND (w.cancelled_at IS NULL OR w.cancelled_at > %(now)s)
@@ -71,7 +71,7 @@ SELECT w.id FROM {workflow} w WHERE w.id {any:flows}
 """,
     IdRow,
 )
-_LIFT_MARKS: Final = Statement(
+_LIFT_SEALS: Final = Statement(
     "UPDATE {workflow}{index:PRIMARY} SET cancelled_at = NULL"
     " WHERE id {any:flows} AND restarted_as IS NULL"
 )
@@ -84,47 +84,47 @@ WHERE id {any:flows} AND COALESCE(deleted_state, 'cancelled') = 'cancelled'
 )
 
 
-def read_marks_by_job(session: Session, job_ids: Collection[UUID]) -> dict[UUID, WorkflowMark]:
-    """Return the mark of each job's workflow. Jobs without one are left out."""
-    rows = session.executor.fetch(_SELECT_JOBS_OF_MARKED_WORKFLOWS, {"jobs": list(job_ids)})
-    return {row.id: WorkflowMark(row.workflow, row.restarted_as) for row in rows}
+def read_seals_by_job(session: Session, job_ids: Collection[UUID]) -> dict[UUID, WorkflowSeal]:
+    """Return the seal of each job's workflow. Jobs without one are left out."""
+    rows = session.executor.fetch(_SELECT_JOBS_OF_SEALED_WORKFLOWS, {"jobs": list(job_ids)})
+    return {row.id: WorkflowSeal(row.workflow, row.restarted_as) for row in rows}
 
 
-def read_mark(session: Session, workflow_id: UUID) -> WorkflowMark | None:
-    """Return the mark of a workflow, or ``None``."""
-    rows = session.executor.fetch(_SELECT_MARK, {"flow": workflow_id})
-    return WorkflowMark(workflow_id, rows[0].restarted_as) if rows else None
+def read_seal(session: Session, workflow_id: UUID) -> WorkflowSeal | None:
+    """Return the seal of a workflow, or ``None``."""
+    rows = session.executor.fetch(_SELECT_SEAL, {"flow": workflow_id})
+    return WorkflowSeal(workflow_id, rows[0].restarted_as) if rows else None
 
 
-def mark_restarted(session: Session, workflow_id: UUID, *, copy_id: UUID, now: datetime) -> None:
-    """Mark a workflow as restarted, and link it with its copy. Its jobs must be locked."""
+def seal_restarted(session: Session, workflow_id: UUID, *, copy_id: UUID, now: datetime) -> None:
+    """Seal a workflow as restarted, and link it with its copy. Its jobs must be locked."""
     parameters = {"flow": workflow_id, "copy": copy_id, "now": now}
-    session.executor.execute(_MARK_RESTARTED, parameters)
+    session.executor.execute(_SEAL_RESTARTED, parameters)
     session.executor.execute(_LINK_TO_ORIGINAL, parameters)
 
 
-def mark_cancelled(session: Session, workflow_ids: Collection[UUID], *, now: datetime) -> None:
-    """Mark workflows as cancelled. The caller must have locked their unsuccessful jobs."""
+def seal_cancelled(session: Session, workflow_ids: Collection[UUID], *, now: datetime) -> None:
+    """Seal workflows as cancelled. The caller must have locked their unsuccessful jobs."""
     if workflow_ids:
-        session.executor.execute(_MARK_CANCELLED, {"flows": sorted(workflow_ids), "now": now})
+        session.executor.execute(_SEAL_CANCELLED, {"flows": sorted(workflow_ids), "now": now})
 
 
-def mark_cancelled_if_wholly_owned(
+def seal_cancelled_if_wholly_owned(
     session: Session, workflow_ids: Collection[UUID], *, owner: str, now: datetime
 ) -> None:
-    """Mark those of these workflows whose jobs all have this closed owner.
+    """Seal those of these workflows whose jobs all have this closed owner.
 
     This needs no lock on their failed jobs, because the closing also stops a requeued job.
     """
     parameters = {"flows": sorted(workflow_ids), "owner": owner, "now": now}
-    rows = session.executor.fetch(_SELECT_UNMARKED_WORKFLOWS_OF_OWNER, parameters)
-    mark_cancelled(session, [row.id for row in rows], now=now)
+    rows = session.executor.fetch(_SELECT_UNSEALED_WORKFLOWS_OF_OWNER, parameters)
+    seal_cancelled(session, [row.id for row in rows], now=now)
 
 
-def lift_marks(session: Session, workflow_ids: Collection[UUID]) -> None:
+def lift_seals(session: Session, workflow_ids: Collection[UUID]) -> None:
     """Let requeues include the jobs of these workflows again, unless they were restarted."""
     if workflow_ids:
-        session.executor.execute(_LIFT_MARKS, {"flows": sorted(workflow_ids)})
+        session.executor.execute(_LIFT_SEALS, {"flows": sorted(workflow_ids)})
 
 
 def record_deleted_states(session: Session, deleted: Iterable[tuple[UUID, JobState]]) -> None:

@@ -2,7 +2,7 @@
 
 Under an ordinary limit, a job has a slot only while it runs. Under a *kept* limit, it keeps the
 slot from its first start until it has finished, even while it sleeps or waits for a retry. Such a
-job is a *holder*, and its ``kept_key`` column names the limit key. See ``core.limits.kept``.
+job is a *keeper*, and its ``kept_key`` column names the limit key. See ``core.limits.kept``.
 """
 
 from collections.abc import Collection, Sequence
@@ -25,11 +25,11 @@ from backwave_django.store.sql.statements import Statement
 from backwave_django.store.tenant_jobs import other_tenants_job_ids
 
 #: The maximum number of jobs that the description of a full limit names.
-MAX_HOLDERS: Final = 5
+MAX_NAMED_JOBS: Final = 5
 
 
 class UnfinishedJob(NamedTuple):
-    """A holder, or a job that one waits for. ``ran_until`` is the end of its last attempt."""
+    """A keeper, or a job that one waits for. ``ran_until`` is the end of its last attempt."""
 
     id: UUID
     wire_name: str
@@ -45,7 +45,7 @@ SELECT j.id, j.wire_name, j.state, j.due_at, j.limit_key, j.kept_key,
   (SELECT o.finished_at FROM {outcome} o WHERE o.job_id = j.id
     ORDER BY o.job_id DESC, o.id DESC LIMIT 1) AS ran_until
 """
-SELECT_HOLDERS: Final = Statement(
+SELECT_KEEPERS: Final = Statement(
     _COLUMNS_SQL
     + """FROM {job} j{index:backwave_job_kept}
 WHERE j.state IN ('scheduled', 'awaiting', 'leased') AND j.kept_key {any:keys}
@@ -65,9 +65,9 @@ LIMIT %(limit)s
 )
 
 
-def read_holders(keys: Collection[str], *, limit: int) -> list[UnfinishedJob]:
+def read_keepers(keys: Collection[str], *, limit: int) -> list[UnfinishedJob]:
     """Return up to ``limit`` jobs that keep a slot of any of these keys."""
-    return default_store().executor.fetch(SELECT_HOLDERS, {"keys": list(keys), "limit": limit})
+    return default_store().executor.fetch(SELECT_KEEPERS, {"keys": list(keys), "limit": limit})
 
 
 def read_unfinished_parts(job_id: UUID, *, limit: int) -> list[UnfinishedJob]:
@@ -76,41 +76,41 @@ def read_unfinished_parts(job_id: UUID, *, limit: int) -> list[UnfinishedJob]:
     return default_store().executor.fetch(_SELECT_UNFINISHED_PARTS, parameters)
 
 
-def list_keys_with_holders(prefix: str, *, limit: int) -> list[str]:
+def list_keys_with_keepers(prefix: str, *, limit: int) -> list[str]:
     """Return the keys that start with ``prefix``, and of which a waiting job keeps a slot."""
     jobs = Job.objects.using(get_config().database).filter(kept_key__isnull=False)
     keys: list[str] = []
     for state in (JobState.SCHEDULED, JobState.AWAITING):
-        holders = jobs.filter(state=state, kept_key__startswith=prefix).order_by("kept_key")
-        keys += filter(None, holders.values_list("kept_key", flat=True).distinct()[:limit])
+        keepers = jobs.filter(state=state, kept_key__startswith=prefix).order_by("kept_key")
+        keys += filter(None, keepers.values_list("kept_key", flat=True).distinct()[:limit])
     return keys
 
 
-def describe_holders(key: str, *, clock: datetime) -> list[str]:
-    """Return a description of each of the first holders of ``key``, with what it waits for."""
-    holders = sorted(read_holders([key], limit=MAX_HOLDERS + 1))
-    if not holders:
+def describe_keepers(key: str, *, clock: datetime) -> list[str]:
+    """Return a description of each of the first keepers of ``key``, with what it waits for."""
+    keepers = sorted(read_keepers([key], limit=MAX_NAMED_JOBS + 1))
+    if not keepers:
         return []
-    job_ids = [holder.id for holder in holders]
+    job_ids = [keeper.id for keeper in keepers]
     waits = read_waits(default_store(), job_ids)
     hidden = other_tenants_job_ids(pk__in=job_ids)
     descriptions = []
-    for holder in holders[:MAX_HOLDERS]:
-        if holder.id in hidden:
+    for keeper in keepers[:MAX_NAMED_JOBS]:
+        if keeper.id in hidden:
             descriptions.append(_("A job of another tenant keeps a slot."))
         else:
             text = _("%(type)s %(job)s keeps a slot.")
-            text %= {"type": readable_job_name(holder.wire_name), "job": holder.id}
-            state = _describe_state(holder, waits.get(holder.id, ()), clock)
+            text %= {"type": readable_job_name(keeper.wire_name), "job": keeper.id}
+            state = _describe_state(keeper, waits.get(keeper.id, ()), clock)
             descriptions.append(f"{text} {state}")
-    if len(holders) > MAX_HOLDERS:
+    if len(keepers) > MAX_NAMED_JOBS:
         descriptions.append(_("Other jobs keep slots too."))
     return descriptions
 
 
-def _describe_state(holder: UnfinishedJob, waits: Sequence[Wait], clock: datetime) -> str:
-    if holder.state is JobState.LEASED:
+def _describe_state(keeper: UnfinishedJob, waits: Sequence[Wait], clock: datetime) -> str:
+    if keeper.state is JobState.LEASED:
         return _("The job is running.")
-    if waits and (holder.state is JobState.AWAITING or holder.due_at > clock):
-        return " ".join(describe_wait(wait, clock) for wait in waits[:MAX_HOLDERS])
-    return _("The job is due %(time)s.") % {"time": format_instant(holder.due_at, now=clock)}
+    if waits and (keeper.state is JobState.AWAITING or keeper.due_at > clock):
+        return " ".join(describe_wait(wait, clock) for wait in waits[:MAX_NAMED_JOBS])
+    return _("The job is due %(time)s.") % {"time": format_instant(keeper.due_at, now=clock)}

@@ -1,7 +1,7 @@
 """The transactions of an action on many jobs, and its summary entry in the audit log.
 
-``bulk`` splits the jobs into batches. A ``BatchAction`` is a function that takes the IDs of one
-batch, and returns a result, or *answer*, for each job.
+``bulk`` splits the jobs into slices. A ``SliceAction`` is a function that takes the IDs of one
+slice, and returns a result, or *answer*, for each job.
 """
 
 from collections import Counter
@@ -19,13 +19,13 @@ from backwave_django.operations.arguments import create_audit_log_entry, run_in_
 from backwave_django.store import default_store
 from backwave_django.store.sql.write_lock import yield_to_other_writers
 
-type BatchAction = Callable[..., tuple[ActionAnswer, ...]]
+type SliceAction = Callable[..., tuple[ActionAnswer, ...]]
 
 
 class SideEffects(Struct):
     """The results for jobs that an action has changed along with others.
 
-    For example, a requeue includes a job's dependents. If a later batch has one of those too, it
+    For example, a requeue includes a job's dependents. If a later slice has one of those too, it
     must get this result, and not be changed twice.
     """
 
@@ -45,37 +45,37 @@ class SideEffects(Struct):
 
 
 class BulkAction(Struct, kw_only=True):
-    """Applies an action to one batch after another, and counts the results in the audit log."""
+    """Applies an action to one slice after another, and counts the results in the audit log."""
 
     name: str
-    apply_action: BatchAction
+    apply_action: SliceAction
     side_effects: SideEffects
     conditions: Mapping[str, str]
     actor: Actor
     now: datetime
-    #: ``None`` until the first batch has been committed.
+    #: ``None`` until the first slice has been committed.
     summary: OperatorAction | None = None
     counts: Counter[ActionResult] = field(default_factory=Counter)
 
-    def run_batch(self, batch: Sequence[UUID], **options: Any) -> tuple[ActionAnswer, ...]:
-        """Act on a batch in one transaction, and return a result for each of its jobs."""
+    def run_slice(self, job_ids: Sequence[UUID], **options: Any) -> tuple[ActionAnswer, ...]:
+        """Act on a slice in one transaction, and return a result for each of its jobs."""
         if self.summary is not None:
             yield_to_other_writers(default_store())
-        # After a deadlock, the batch is tried again, and the results of the first try are void.
+        # After a deadlock, the slice is tried again, and the results of the first try are void.
         forget_failed_try = self.side_effects.savepoint()
 
-        def try_batch() -> tuple[tuple[ActionAnswer, ...], OperatorAction, Counter[ActionResult]]:
+        def try_slice() -> tuple[tuple[ActionAnswer, ...], OperatorAction, Counter[ActionResult]]:
             forget_failed_try()
             summary = self.summary or create_audit_log_entry(
                 self.name, "jobs", self.actor, at=self.now, before=self.conditions
             )
             actor = replace(self.actor, part_of=summary.pk)
-            answers = self.apply_action(batch, actor=actor, now=self.now, **options)
+            answers = self.apply_action(job_ids, actor=actor, now=self.now, **options)
             summary.after = counts = self.counts + Counter(answer.result for answer in answers)
             # The summary gets the most common result, and prefers those that changed a job.
             summary.result = max(counts, key=lambda result: (result.changed, counts[result]))
             summary.save(update_fields=["after", "result"])
             return answers, summary, counts
 
-        answers, self.summary, self.counts = run_in_write_transaction(try_batch)
+        answers, self.summary, self.counts = run_in_write_transaction(try_slice)
         return answers

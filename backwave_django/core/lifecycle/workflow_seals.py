@@ -1,27 +1,27 @@
 """What a requeue, a retry and a restart may do to a workflow that was cancelled or restarted.
 
-Cancelling or restarting a workflow leaves a record on it, called its *mark*. Without that, an
+Cancelling or restarting a workflow leaves a record on it, called its *seal*. Without that, an
 operator who requeues all the failures of an outage would start the workflow again.
 
 ====================  ==================  ===========================  ===================
 The workflow is       Requeue of a step   Retry                        Restart
 ====================  ==================  ===========================  ===================
-not marked            runs it             runs the failed steps        once all have ended
+not sealed            runs it             runs the failed steps        once all have ended
 still stopping        refused             refused                      refused
 cancelled             refused             runs failed and cancelled    once all have ended
-                                          steps, and lifts the mark
+                                          steps, and lifts the seal
 restarted             refused             refused                      refused
 ====================  ==================  ===========================  ===================
 
 A cancelled workflow is *still stopping* while one of its steps runs. A retry would then lift the
-mark, only for that step to stop and cancel the later ones again.
+seal, only for that step to stop and cancel the later ones again.
 
 The parts that a step has gathered form a workflow of their own. While the step's workflow is
-marked, that one can be neither retried nor restarted.
+sealed, that one can be neither retried nor restarted.
 
-A step that had been cancelled before the mark was not meant to come back with the workflow, so a
-retry leaves it alone. Such a step has ended before the time of the mark. Even if that leaves
-nothing to run, the retry lifts the mark, or the step could never be requeued.
+A step that had been cancelled before the seal was not meant to come back with the workflow, so a
+retry leaves it alone. Such a step has ended before the time of the seal. Even if that leaves
+nothing to run, the retry lifts the seal, or the step could never be requeued.
 """
 
 from collections.abc import Collection, Iterable
@@ -43,8 +43,8 @@ ONLY_REOPENED: Final = "no job runs yet: you can now requeue the steps that were
 PARTS_NOT_ENDED: Final = "parts of its jobs have not finished: wait for them, or cancel them"
 
 
-class WorkflowMark(Struct, frozen=True):
-    """The mark of a cancellation, or of a restart if there is a copy, ``restarted_as``."""
+class WorkflowSeal(Struct, frozen=True):
+    """The seal of a cancellation, or of a restart if there is a copy, ``restarted_as``."""
 
     workflow_id: UUID
     restarted_as: UUID | None = None
@@ -67,23 +67,23 @@ class WorkflowMark(Struct, frozen=True):
         )
 
 
-def choose_time_of_mark(cancelled_at: Iterable[datetime], *, now: datetime) -> datetime:
+def choose_time_of_seal(cancelled_at: Iterable[datetime], *, now: datetime) -> datetime:
     """Return a time after those at which steps were cancelled, even if the clock stands still."""
     return max([now, *(at + timedelta(microseconds=1) for at in cancelled_at)])
 
 
-def find_retry_refusal(mark: WorkflowMark | None, states: Collection[JobState]) -> str | None:
+def find_retry_refusal(seal: WorkflowSeal | None, states: Collection[JobState]) -> str | None:
     """Return why a workflow whose jobs have these states can't be retried, or ``None``."""
-    if mark is None:
+    if seal is None:
         return None
-    if mark.restarted_as is not None:
-        return _point_to_copy(mark.restarted_as)
+    if seal.restarted_as is not None:
+        return _point_to_copy(seal.restarted_as)
     return STILL_STOPPING if JobState.LEASED in states else None
 
 
-def find_restart_refusal(mark: WorkflowMark | None, states: Collection[JobState]) -> str | None:
+def find_restart_refusal(seal: WorkflowSeal | None, states: Collection[JobState]) -> str | None:
     """Return why a workflow whose jobs have these states can't be restarted, or ``None``."""
-    if refusal := find_retry_refusal(mark, states):
+    if refusal := find_retry_refusal(seal, states):
         return refusal
     return None if TERMINAL_JOB_STATES.issuperset(states) else WORKFLOW_NOT_ENDED
 

@@ -3,21 +3,21 @@ from uuid import UUID
 import pytest
 
 from backwave_django.core.lifecycle.states import JobState
-from backwave_django.core.lifecycle.workflow_marks import (
+from backwave_django.core.lifecycle.workflow_seals import (
     STILL_STOPPING,
     WORKFLOW_NOT_ENDED,
-    WorkflowMark,
+    WorkflowSeal,
     find_restart_refusal,
     find_retry_refusal,
 )
 
 COPY = UUID(int=2)
-CANCELLED, RESTARTED = WorkflowMark(UUID(int=1)), WorkflowMark(UUID(int=1), COPY)
+CANCELLED, RESTARTED = WorkflowSeal(UUID(int=1)), WorkflowSeal(UUID(int=1), COPY)
 USE_COPY = f"the workflow was restarted: use its copy, workflow {COPY}"
 
 
 @pytest.mark.parametrize(
-    ("mark", "state", "retry", "restart"),
+    ("seal", "state", "retry", "restart"),
     [
         (None, JobState.LEASED, None, WORKFLOW_NOT_ENDED),
         (None, JobState.DEAD_LETTERED, None, None),
@@ -27,8 +27,8 @@ USE_COPY = f"the workflow was restarted: use its copy, workflow {COPY}"
         (RESTARTED, JobState.DEAD_LETTERED, USE_COPY, USE_COPY),
     ],
 )
-def test_mark_decides_whether_a_workflow_is_retried_or_restarted(mark, state, retry, restart):
-    assert (find_retry_refusal(mark, {state}), find_restart_refusal(mark, {state})) == (
+def test_seal_decides_whether_a_workflow_is_retried_or_restarted(seal, state, retry, restart):
+    assert (find_retry_refusal(seal, {state}), find_restart_refusal(seal, {state})) == (
         retry,
         restart,
     )
