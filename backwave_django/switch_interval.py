@@ -5,7 +5,7 @@ call. At the default of 5 ms, an SQL statement then takes about 35 ms. That hurt
 
 - A claim's search for jobs under limits would take several times as long, while slots are idle and
   its limit keys are locked.
-- A job under a strict rate needs a *permit* to start, which is valid only for a moment. It would
+- A job under a strict rate needs a permit to start, which is valid only for a moment. It would
   often expire before the job sees it.
 
 The interval is not shortened for good, because more switches slow down CPU-bound jobs.

@@ -1,7 +1,7 @@
 """The wiring that connects the parts of Backwave once Django has loaded the models.
 
 ``BackwaveConfig.ready`` calls ``set_up_backwave``. The ``jobs`` package cannot import models, so it
-calls the store, the monitor and the operations through *ports*, which are set here.
+calls the store, the monitor and the operations through ``jobs.ports``, which are set here.
 """
 
 import sys

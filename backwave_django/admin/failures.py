@@ -1,11 +1,8 @@
 """The Failures page: each error with its jobs, its first occurrence and its actions.
 
-A *failure* here is the set of jobs of one type that have the same fingerprint. The page groups
-failures by exception class, and splits each by error message.
+The page groups failures by exception class, and splits each by error message.
 
-In a *trial requeue*, an operator requeues only the first few jobs of a failure. The rest follow if
-those succeed. A *gatherer* is a job that waits for other jobs, its parts, with ``ctx.gather``. If
-it fails with ``PartFailed`` because a part has failed, the page links the two failures.
+If a gatherer fails with ``PartFailed`` because a part has failed, the page links the two failures.
 """
 
 # Without this, defining the classes below would load the lazy names in their annotations.

@@ -1,7 +1,6 @@
 """The Limits page, and the actions that set a limit and lift a hold.
 
-An operator's limit overrides the one from the code or the settings. With a *kept* limit, a job
-keeps its slot from its first start until it has finished, and is called a *keeper*.
+An operator's limit overrides the one from the code or the settings.
 """
 
 from collections.abc import Mapping, Sequence

@@ -1,8 +1,7 @@
 """The pages of workflows, and their actions: retry, restart and cancel.
 
-A workflow's ``seal`` records that it was cancelled or restarted. The parts that a job enqueues with
-``ctx.gather`` form a workflow too. That job is then the ``gatherer``. If it works for a workflow
-that was cancelled or restarted, at any depth, ``seal_above`` is that workflow's seal.
+The parts that a job enqueues with ``ctx.gather`` form a workflow too. If their gatherer works for a
+sealed workflow, at any depth, ``seal_above`` is that workflow's seal.
 """
 
 from collections.abc import Callable, Iterator, Mapping

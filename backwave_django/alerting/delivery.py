@@ -1,7 +1,7 @@
 """The delivery of reports to the recipient in ``BACKWAVE["ALERTS"]``, with a timeout.
 
-A *report* is an alert, with whether its problem has begun or is resolved. The recipient is either
-``ADMINS`` or a function of the project. It may hang, so each delivery runs on a thread of its own.
+The recipient is either ``ADMINS`` or a function of the project. It may hang, so each delivery runs
+on a thread of its own.
 """
 
 import threading

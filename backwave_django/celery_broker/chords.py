@@ -1,8 +1,4 @@
-"""How the result backend ``backwave://`` counts a chord's members, and starts or fails its body.
-
-A *chord* is a group of tasks, called its *header* or its members, and a task that runs after all of
-them, called its *body*. An *errback* is a task that Celery calls after a failure.
-"""
+"""How the result backend ``backwave://`` counts a chord's members, and starts or fails its body."""
 
 from contextlib import nullcontext
 from functools import partial

@@ -1,9 +1,6 @@
 """Serves Celery's remote control commands from the tables.
 
 The pumps of one host count as one worker.
-
-A *marker* is a row that records a fact by its key alone, such as that a task ID was revoked. A
-*stamp* is a header of Celery by which several tasks can be revoked at once.
 """
 
 from collections.abc import Callable, Collection, Iterator, Mapping

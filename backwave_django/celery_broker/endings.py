@@ -12,8 +12,8 @@ retries under another ID, or in the last attempt     is cancelled, and the retry
 raises ``Reject(requeue=True)``                      is snoozed
 ===================================================  ===============================================
 
-The *tracer* is Celery's function that runs a task and stores its result. *Held messages* are tasks
-that the attempt has sent, such as its retry, but that are enqueued only when it ends.
+*Held messages* are tasks that the attempt has sent, such as its retry, but that are enqueued only
+when it ends.
 
 ``external_outcomes`` has the ends that the tracer does not see, such as a hard time limit.
 """

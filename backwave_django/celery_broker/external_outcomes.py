@@ -3,9 +3,8 @@
 An observer calls the same methods of the task's ``Request`` as a worker's main process. So Celery
 itself decides, by the task's options, about results, hooks, errbacks, chords and another run.
 
-The *tracer* is Celery's function that runs a task and stores its result. An *errback* is a task
-that Celery calls after a failure. A task's *marker* is the row under
-``task_ended_marker_key``, which exists once the task's end has been handled.
+A task's marker is the row under ``task_ended_marker_key``, which exists once the task's end has
+been handled.
 """
 
 import signal

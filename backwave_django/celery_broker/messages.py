@@ -5,8 +5,7 @@ stored as it came. Only ``Message.to_celery_request`` decodes it, under the app'
 ``accept_content``.
 
 The body of a message is ``(args, kwargs, embed)``, where ``embed`` has the tasks that follow, such
-as a chain. The *envelope* is all of the message but its body. A *marker* is a row that records a
-fact by its key alone, and a *stamp* is a header by which several tasks can be revoked at once.
+as a chain. The *envelope* is all of the message but its body.
 
 The headers ``argsrepr`` and ``kwargsrepr`` have the text that Celery logs for the arguments. A
 caller sets custom ones to hide the arguments, so the payload then shows masks in their place.

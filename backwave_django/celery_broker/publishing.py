@@ -2,7 +2,6 @@
 
 The transport calls ``publish`` for each ``delay()`` or ``apply_async()``. If the sender is itself a
 running task, its ``TaskAttempt`` may hold the message back, to enqueue it when the attempt ends.
-A *hook* is project code that Celery calls around a task, such as a ``task_prerun`` receiver.
 """
 
 from functools import partial

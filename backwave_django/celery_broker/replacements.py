@@ -4,8 +4,7 @@ The replacement is published together with the end of the attempt. If the task i
 group or a chord, the replacement's last task takes its place there. Celery hands that place on
 correctly only for simple replacements. With others, a chord could hang, or get shuffled results.
 
-A *place* is a task's ``chord``, ``group_id`` and ``group_index`` options. A *canvas* is a chain, a
-group or a chord.
+A *place* is a task's ``chord``, ``group_id`` and ``group_index`` options.
 """
 
 from collections.abc import Callable

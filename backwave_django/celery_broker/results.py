@@ -3,8 +3,7 @@
 ``patch_result_backend`` wraps the backend's methods with the functions below, each of which gets
 the method that it wraps as ``original``.
 
-A *hook* is code of the project that Celery calls around a task, such as a signal receiver or
-``on_success``. *Follow-ups* are the tasks that a chain, a chord or a callback sends next.
+*Follow-ups* are the tasks that a chain, a chord or a callback sends next.
 """
 
 import time

@@ -2,14 +2,14 @@
 
 Celery's tracer publishes the next steps, stores the result and counts the chord, one after the
 other. A kill in between would lose a step, and another attempt would double one. So these messages
-are held back, and one transaction writes them with the result and a *marker*, a row that says that
-the task has ended. An attempt or observer that finds the marker has nothing left to do.
+are held back, and one transaction writes them with the result and a marker that the task has ended.
+An attempt or observer that finds the marker has nothing left to do.
 
 The messages of ``retry`` and ``replace`` are held too. Celery publishes them and then raises, so a
 task's own ``transaction.atomic()`` would roll them back.
 
-A *hook* is project code that Celery calls around a task, such as a ``task_prerun`` receiver. One
-hook may begin a transaction that another ends, so writes of results can be postponed until then.
+One hook may begin a transaction that another ends, so writes of results can be postponed until
+then.
 
 The ``django-db`` result backend counts each end of a chord's member, so it would count a requeued
 member twice. ``_count_chord_member_once`` replaces that counting.
@@ -257,11 +257,11 @@ def _count_chord_member_once(
 ) -> None:
     """Count a finished chord member for the ``django-db`` backend, once even after a requeue.
 
-    A chord runs its *body* once all members of its *header* have ended. The backend keeps a
-    counter, a row with the list of the members and the number of those that have not ended. It
-    deletes that row at zero, but a failed member may still be requeued and succeed after that. So
-    the first member that does not succeed saves a copy of the header: the counter's primary key and
-    the list. From then on, this function does the counting, with a marker for each counted member.
+    For each chord, the backend keeps a counter, a row with the list of the members and the number
+    of those that have not ended. It deletes that row at zero, but a failed member may still be
+    requeued and succeed after that. So the first member that does not succeed saves a copy of the
+    header: the counter's primary key and the list. From then on, this function does the counting,
+    with a marker for each counted member.
     """
     name = shorten_with_hash(f"header:{request.group}")
     saved_header = tables.read_stored_values([name]).get(name)

@@ -1,8 +1,4 @@
-"""One attempt of a task: Celery's tracer runs it, and ``endings`` decides the job's outcome.
-
-The *tracer* is Celery's function that calls a task and its hooks, and stores its result. A *marker*
-is a row that records a fact by its key alone, such as that a task was revoked.
-"""
+"""One attempt of a task: Celery's tracer runs it, and ``endings`` decides the job's outcome."""
 
 import os
 import threading
@@ -109,7 +105,7 @@ class CeleryTaskRunner:
         is_older = self._no_revocations_at is not None and job.created_at < self._no_revocations_at
         # If the job already existed when we last saw no revocations, a later ``revoke`` of its ID
         # has found the job itself. On its first run, it cannot have ended either. That leaves a
-        # revocation by one of Celery's *stamps*, which are labels on a message.
+        # revocation by a stamp.
         if is_older and job.run == 1 and not stamps:
             return set()
         now = job.expires_at - ctx.lease_left  # by the database's clock, or a little earlier

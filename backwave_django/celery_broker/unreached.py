@@ -1,12 +1,11 @@
 """Fails the tasks of a canvas that will not run, because a task before them has failed.
 
 Celery fails only some of them. The others would stay pending for ever, and so would the chords that
-wait for them. A *canvas* is a chain, a group or a chord. These failures are not final: if the
-task that has failed is requeued, ``requeues`` takes them back.
+wait for them. These failures are not final: if the task that has failed is requeued, ``requeues``
+takes them back.
 
-A chord runs its *body* after all *members* of its *header*. An *errback* is a task that Celery
-calls after a failure. One failure can reach an errback by several routes, so a *marker*, a row with
-only a key, records that the errback has been called.
+One failure can reach an errback by several routes, so a marker records that the errback has been
+called.
 """
 
 from collections.abc import Callable, Iterator, Sequence

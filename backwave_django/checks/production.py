@@ -116,7 +116,7 @@ def _seems_pooled(wrapper: Any, config: conf.Config, *, may_connect: bool) -> bo
 def _find_unreused(config: conf.Config) -> CheckMessages:
     """Yield a note for each database whose connections the default mode cannot reuse.
 
-    That mode is ``CONNECTIONS = "fresh"``. An *obstacle* is the reason why it cannot.
+    That mode is ``CONNECTIONS = "fresh"``.
     """
     groups = ", ".join(name for name, each in config.groups.items() if each.connections == "fresh")
     if not groups:

@@ -21,12 +21,7 @@ reference. The package ``store`` explains the words. These rules apply to all me
 - A job's ``pending_parents`` is the number of its unsettled incoming edges, in every state.
 - "Audited" means that the method writes an entry in the audit log.
 
-An *edge* is a ``Dependency`` row. A job is *unroutable* if the pump that claimed it could not run
-its type, version or arguments. A schedule has a ``shape`` only if code saved it at run time.
-
-A job or a schedule is *marked* if it has ``even_if_closed``, and so runs although its owner is
-closed. A workflow's *mark* is something else: the record that it was cancelled or restarted. In a
-batch, one *call* of the job function serves a *leader* and its *followers*.
+A schedule has a ``shape`` only if code saved it at run time.
 """
 
 from collections.abc import Callable, Mapping, Sequence

@@ -313,7 +313,7 @@ def _build_job(observer: DeclaredObserver, ended: EndedJob, event: OutcomeEvent)
     job = replace(job, tags=merged_tags, about=ended.about, trace=ended.trace)
     if ended.owner is None or job.is_shared:  # ``is_shared`` means ``owner=NOBODY``.
         return job
-    # An observer runs even if its owner is closed. Only a *marked* one, with its own or the ended
+    # An observer runs even if its owner is closed. Only one that is marked, by its own or the ended
     # job's ``even_if_closed``, passes that exemption on to the jobs that it enqueues.
     is_marked = job_type.even_if_closed or ended.is_marked
     exemption = Exemption.MARKED if is_marked else Exemption.CLEANUP

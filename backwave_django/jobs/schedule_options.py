@@ -1,14 +1,12 @@
 """Keeps the options of a saved schedule in step with its job type.
 
-A *saved* schedule comes from ``save_schedule``. A deploy rewrites the schedules that the code
-declares, but not the saved ones. So if a deploy moves a job type to another queue, for example, the
-row of a saved schedule still has the old queue, and must be brought up to date when it is read.
+A deploy rewrites the schedules that the code declares, but not those from ``save_schedule``. So if
+a deploy moves a job type to another queue, for example, the row of a saved schedule still has the
+old queue, and must be brought up to date when it is read.
 
 Options that the caller of ``save_schedule`` *stated*, as in ``options(queue="slow")``, must stay.
 So ``mark_inherited_options`` lists in a tag those that *follow* the job type instead. The other two
 public functions apply the job type's current values.
-
-The *mark* is the ``even_if_closed`` option, with which a job runs although its owner is closed.
 """
 
 import json

@@ -1,8 +1,7 @@
 """Running an action on jobs from a command, and printing its results.
 
 An operation yields an ``ActionAnswer`` for each job, whose ``detail`` is a warning or the reason
-for a refusal. An answer also covers the job's *dependents*, which wait for it, and its *parts*,
-which it has enqueued with ``ctx.gather``. A *gatherer* is a job that failed because its part did.
+for a refusal. An answer also covers the job's dependents, parts and gatherers.
 """
 
 from collections import Counter

@@ -87,8 +87,8 @@ class Job(PartiallyIndexedModel):
     #: The limit key of which this job keeps a slot until it has finished; see ``core.limits.kept``.
     kept_key = models.CharField(max_length=200, null=True)  # noqa: DJ001
     share = models.CharField(_("share"), max_length=200, default="", db_default="")
-    #: Pumps *shelve* the jobs of a backlog that limits block by writing a number here, so that
-    #: polls for new jobs need not read them again; see ``core.claim.queues``.
+    #: The number of the shelf on which pumps have put a job of a blocked backlog, so that polls for
+    #: new jobs need not read it again; see ``core.claim.queues``.
     shelf = models.BigIntegerField(null=True)
     unroutable_since = models.DateTimeField(_("unroutable since"), null=True)
     cause = models.CharField(_("cause"), max_length=16, null=True)  # noqa: DJ001

@@ -6,7 +6,7 @@ from django.db import models
 class ClosedOwner(models.Model):
     """An owner whose jobs are stopped, and perhaps erased.
 
-    Pumps do that work in *visits*, one page of rows per transaction. The next step is due at
+    Pumps do that work in visits, one page of rows per transaction. The next step is due at
     ``visit_at``, and continues from ``stage`` and the job in the ``after_...`` columns. An
     ``obstacle`` is what has held up the erasure. ``core.lifecycle.owners.ClosedOwner`` explains
     each column.

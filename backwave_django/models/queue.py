@@ -1,8 +1,7 @@
 """Operators' pauses and limits, and the state that pumps keep to enforce them.
 
-While a job type is paused, pumps *park* its due jobs: they postpone them to the end of the pause.
-A *reservation* keeps the next free slot under a limit key for jobs that might otherwise starve; see
-``core.limits.reservations``.
+``store.claim.parking`` explains parked jobs, and ``core.limits.reservations`` explains
+reservations.
 """
 
 from django.db import models
@@ -179,9 +178,8 @@ class Bucket(models.Model):
 class Hold(models.Model):
     """A hold on a limit key, which keeps its jobs from starting before ``until``.
 
-    ``job_id`` is the job that requested the hold. An *outage* is a series of holds with
-    ``outage=True``. The last one began at ``outage_began_at``, and its latest hold ends at
-    ``outage_until``.
+    ``job_id`` is the job that requested the hold. The key's last outage began at
+    ``outage_began_at``, and its latest hold ends at ``outage_until``.
     """
 
     key = models.CharField(max_length=200, primary_key=True)

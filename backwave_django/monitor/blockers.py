@@ -5,8 +5,7 @@ exactly when a claim would start it, provided that a pump has a free slot, and t
 its limit is not reserved for another job. The claim applies the same rules in
 ``store.sql.blocking``.
 
-Under a *kept* limit, a job keeps its slot from its first start until it has finished, even while it
-waits. Such a job is a *keeper*, and is not blocked by the slots that other keepers keep.
+A keeper is not blocked by the slots that other keepers keep; see ``core.limits.kept``.
 """
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
@@ -127,8 +126,8 @@ class BlockerFinder:
         """Yield what blocks any job that has these properties.
 
         Besides limit keys, ``keys`` may have the key of a queue's own limit, ``queue:NAME``. It may
-        also have *slot keys*, each of which says that the job is not yet a keeper of a kept limit,
-        and so needs a free slot of it. ``keys_needed_to_start`` adds those to a job's limit keys.
+        also have slot keys, each of which says that the job needs a free slot of a kept limit.
+        ``keys_needed_to_start`` adds those to a job's limit keys.
         """
         if deadline is not None and deadline <= self._clock:
             describe = partial(_describe_missed_deadline, deadline, clock=self._clock)

@@ -1,8 +1,6 @@
 """How many jobs the calls of a type with ``batch`` usually serve, and why they don't serve more.
 
-A job's *items* are the list in its first argument. Jobs share a call only if they have the same
-*merge key*, which is everything else that the function could see, such as the other arguments and
-the owner. The outcomes of a shared call all name its first job as their ``leader``.
+The outcomes of a shared call all name its first job as their ``leader``.
 """
 
 from collections import Counter

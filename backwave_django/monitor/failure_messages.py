@@ -1,7 +1,7 @@
 """The error messages and sample tracebacks of each failure, which are sensitive data.
 
-A *failure* is the jobs of one type whose last attempt has the same fingerprint. Their messages can
-still differ, so this module groups them further, by similar messages.
+The jobs of one failure can still have different messages, so this module groups them further, by
+similar messages.
 
 In the SQL, ``f`` is a failure, ``l`` is one of its most recently failed jobs, and ``o`` is that
 job's last failed attempt. ``without_lateral`` is the query for SQLite, and ``stepwise`` for MySQL.

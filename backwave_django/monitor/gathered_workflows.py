@@ -1,7 +1,7 @@
 """The jobs that have gathered workflows.
 
 ``ctx.gather`` puts the parts that it enqueues into a workflow, whose name begins with the name of
-the gathering job. That job is the workflow's *gatherer*.
+the gathering job. That job is the workflow's gatherer.
 """
 
 from collections.abc import Collection, Iterable
@@ -48,7 +48,7 @@ def find_seal_above(gatherer: Job | None) -> WorkflowSeal | None:
     """Return the outermost cancelled or restarted workflow above a gatherer, or ``None``.
 
     A gatherer may itself be in a workflow, which may have a gatherer too, so this walks upwards.
-    The result, a *seal*, has that workflow's ID, and the ID of its copy if it was restarted.
+    The result is that workflow's seal.
     """
     outermost = None
     seen = set()

@@ -1,8 +1,6 @@
 """The jobs that keep the slots of kept limits, and what each of them waits for.
 
-Under an ordinary limit, a job has a slot only while it runs. Under a *kept* limit, it keeps the
-slot from its first start until it has finished, even while it sleeps or waits for a retry. Such a
-job is a *keeper*, and its ``kept_key`` column names the limit key. See ``core.limits.kept``.
+``core.limits.kept`` explains kept limits and their keepers.
 """
 
 from collections.abc import Collection, Sequence

@@ -2,13 +2,9 @@
 
 Each limit comes with its source and its current usage.
 
-A rate limit is a *bucket* of *tokens* that refills over time, and each start spends a token. A key
-is in *debt* if its jobs have spent more tokens than the rate has provided.
+A key is in *debt* if its jobs have spent more tokens than its rate has provided.
 
-Under a *kept* limit, a job keeps its slot from its first start until it has finished, even while it
-waits. Such a job is a *keeper*. An *outage* is a series of holds that jobs have requested with
-``outage=True``. After each of them, the key is *reopening*: for a minute (``SLOW_START``), its jobs
-run one at a time.
+``core.limits`` explains buckets, kept limits and outages.
 """
 
 from collections.abc import Iterator, Sequence

@@ -1,8 +1,6 @@
 """The outages that are under way, and the jobs that wait for their end.
 
-A job reports an *outage* of the service that it calls by putting its limit key on hold with
-``outage=True``. A series of such holds is one outage. The keys of one pattern, such as
-``vendor:*``, are shown together.
+The outages of the keys of one pattern, such as ``vendor:*``, are shown together.
 """
 
 from collections import Counter, defaultdict

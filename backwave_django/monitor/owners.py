@@ -1,8 +1,8 @@
 """The status of owners, and what holds up their erasure.
 
 *Closing* an owner stops its work, and *erasing* it also deletes that work. Pumps do this in the
-background, and store any *obstacle* that they meet in the owner's ``ClosedOwner`` row. A job with
-an ``exemption``, such as one with ``even_if_closed=True``, runs although its owner is closed.
+background, and store any obstacle that they meet in the owner's ``ClosedOwner`` row. A job with an
+``exemption``, such as one with ``even_if_closed=True``, runs although its owner is closed.
 """
 
 from collections.abc import Iterator

@@ -1,9 +1,8 @@
 """The schedules with their rules in words, their next runs, and how their last runs ended.
 
-A schedule is *declared* in code, made in the admin, or *saved* with ``save_schedule``. Only a saved
-one has a ``shape``, which is the same for all schedules that make the same kind of call. A declared
-schedule is *retired* once the code no longer declares it. The ``cursor`` of a schedule is the time
-up to which its runs have been dealt with.
+Only a schedule from ``save_schedule`` has a ``shape``, which is the same for all schedules that
+make the same kind of call. The ``cursor`` of a schedule is the time up to which its runs have been
+dealt with.
 """
 
 import json

@@ -1,8 +1,6 @@
 """The current state of workflows: their status, their jobs, and the graph of these jobs.
 
-A workflow that was cancelled or restarted has a *seal*, which keeps requeues from running its jobs.
-The parts of a ``ctx.gather`` form a workflow too, and the job that waits for them is its
-*gatherer*.
+The parts of a gather form a workflow too.
 """
 
 from collections import defaultdict

@@ -1,8 +1,7 @@
 """Applies an operator action to any number of jobs, in slices. Start with ``on_jobs``.
 
-A *slice action* takes a slice of job IDs, and returns a result, or *answer*, for each. The store
-provides the basic ones, and ``_build_slice_action`` wraps them in further steps. A *rerun* enqueues
-a succeeded job again as a new job.
+The store provides the basic slice actions (see ``slices``), and ``_build_slice_action`` wraps them
+in further steps.
 """
 
 from collections import Counter
@@ -125,8 +124,8 @@ def on_jobs(
     part_options = {name: options[name] for name in options.keys() & {"queue", "priority"}}
     if action == "requeue":
         part_options["repeat_succeeded"] = bool(options.get("repeat_succeeded"))
-        # Parts form a workflow, and a cancelled workflow has a *seal* that makes requeues skip its
-        # jobs. The job that gathered these parts runs again, so lift that seal.
+        # Parts form a workflow, and requeues skip the jobs of a sealed one. The job that gathered
+        # these parts runs again, so lift that seal.
         part_options["lifts_seals"] = True
 
     def act_on_parts(name: str, ids: Sequence[UUID], **changes: Any) -> Iterator[ActionAnswer]:
@@ -143,8 +142,8 @@ def on_jobs(
             action, apply_action, act_on_parts, with_parts, side_effects.parts
         )
     if action == "requeue":
-        # A *gatherer* waits for its parts, and may have failed with them. Gatherers are requeued
-        # with the options of parts, but the seals of their own workflows still apply.
+        # A gatherer may have failed with its parts. Gatherers are requeued with the options of
+        # parts, but the seals of their own workflows still apply.
         requeue_gatherers = partial(act_on_parts, "requeue", lifts_seals=False)
         apply_action = RequeueWithGatherers(
             apply_action, requeue_gatherers, with_gatherers, side_effects.parts

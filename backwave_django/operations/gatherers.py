@@ -1,8 +1,7 @@
 """Extends the requeue of failed parts to the jobs that failed because of them, or reports those.
 
-A *gatherer* is a job that waits for its parts with ``ctx.gather``. It has *died of* a part if it
-was dead-lettered with ``PartFailed``. Requeuing that part requeues the gatherer only if the
-operator asks for that, because the gatherer's cleanup may have run already.
+Requeuing a part requeues the gatherer that has died of it only if the operator asks for that,
+because the gatherer's cleanup may have run already.
 """
 
 from collections.abc import Callable, Iterable, Sequence

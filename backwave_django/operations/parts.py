@@ -1,9 +1,7 @@
 """Extends an action on jobs to their parts, or reports the parts that it leaves behind.
 
-A *gather* is one call of ``ctx.gather``. It is *discarded* when its job is requeued from an earlier
-step. Parts can have parts of their own: the ``gatherer`` of a part is the job directly above it,
-and its ``root`` is the selected job at the top. A job is *superseded* if a newer job with its
-unique key has taken its place.
+Parts can have parts of their own: the ``gatherer`` of a part is the job directly above it, and its
+``root`` is the selected job at the top.
 """
 
 from collections import Counter

@@ -2,8 +2,6 @@
 
 The queries let a confirmation say what a requeue would do. The ``requeue_...`` functions are the
 steps that ``bulk`` wraps around the store's requeue of a slice.
-
-A failed job is *outdated* if a newer failed job has its unique key and newer arguments.
 """
 
 from collections import Counter

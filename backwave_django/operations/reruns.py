@@ -1,7 +1,6 @@
 """Plans a rerun of succeeded jobs: which are enqueued, in which order, and with what warnings.
 
-A *rerun* enqueues a new job with the arguments of one that has succeeded. A *gather* is a call of
-``ctx.gather``, and the job that makes it is the *gatherer* of its parts.
+A *rerun* enqueues a new job with the arguments of one that has succeeded.
 """
 
 from collections.abc import Iterable

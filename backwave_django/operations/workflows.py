@@ -1,8 +1,7 @@
 """Operator actions on workflows: cancel, retry and restart.
 
-Cancelling or restarting a workflow *seals* it, so that requeues skip its jobs. A retry lifts the
-seal of a cancellation. The parts that a job gathers with ``ctx.gather`` form a workflow of their
-own, so these actions also seal those workflows, or lift their seals.
+The parts that a job gathers form a workflow of their own, so these actions also seal those
+workflows, or lift their seals; see ``core.lifecycle.workflow_seals``.
 """
 
 from collections.abc import Callable, Iterable

@@ -16,8 +16,8 @@ therefore counts against a filter that limits the rate of lines.
 The capture changes only the records in which Django or Celery quotes the job's error. Those reach
 the handlers with the job's secrets masked.
 
-A job's own process also writes its lines to a *journal*, a file that the pump can read even after
-a crash. A *mistake* is a warning from ``warn_of_mistake``, which says that the project's code
+A job's own process also writes its lines to its journal, which the pump can read even after a
+crash. A *mistake* is a warning from ``warn_of_mistake``, which says that the project's code
 probably does not do what its author means.
 """
 

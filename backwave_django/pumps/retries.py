@@ -2,9 +2,9 @@
 
 If neither the job nor its type gives a delay, the driver uses the retry policy's.
 
-A job can ask for a delay by raising a *signal*, which is ``RetryAfter`` or ``Snooze``. With
-``hold=``, the signal also names one of the job's limits, under which no job is to start meanwhile.
-This module finds the job's key for that limit, such as ``customer:7`` for ``customer:*``.
+A job can ask for a delay by raising ``RetryAfter`` or ``Snooze``. With ``hold=``, that signal also
+names one of the job's limits, under which no job is to start meanwhile. This module finds the job's
+key for that limit, such as ``customer:7`` for ``customer:*``.
 """
 
 from datetime import datetime, timedelta

@@ -1,8 +1,7 @@
 """The results, markers and chords of Celery's tasks, on Django's connection.
 
-A *marker* is an empty value whose name records a fact, such as that a task was revoked. A *chord*
-is a group of Celery tasks with a callback that runs when they have all ended. Its *parts* are the
-results of those tasks. A ``prefix`` is the beginning that the job names of Celery's tasks share.
+``celery_broker`` explains markers and chords. The results of a chord's members are stored as
+``CeleryPart`` rows. A ``prefix`` is the beginning that the job names of Celery's tasks share.
 """
 
 from collections.abc import Iterable, Sequence

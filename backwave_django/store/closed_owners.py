@@ -1,8 +1,8 @@
 """Reads and writes the table of closed owners. An owner that is open has no row.
 
-Pumps *visit* each closed owner now and then, to stop its jobs and, if asked, erase them. The row
-says when the next visit is due, and how far the current one has got. To change a row, lock it,
-change the ``ClosedOwner`` in memory, and write all its columns back with ``update_owner``.
+Pumps visit each closed owner now and then; see ``core.lifecycle.owners``. The row says when the
+next visit is due, and how far the current one has got. To change a row, lock it, change the
+``ClosedOwner`` in memory, and write all its columns back with ``update_owner``.
 """
 
 from collections.abc import Collection

@@ -5,9 +5,8 @@ a NOTIFY. Each NOTIFY takes a lock that is shared by the whole server. So after 
 process sends no other for ``HINT_THROTTLE_WINDOW``. A pump that was notified polls once more after
 that moment, which covers the suppressed ones.
 
-A hint can also ask a pump not to wait for its next *settle sweep*, which schedules or cancels the
-children of finished jobs. That request alone is never sent by NOTIFY. It leaves the process only as
-a field in a new job's hint.
+A hint can also ask a pump not to wait for its next settle sweep. That request alone is never sent
+by NOTIFY. It leaves the process only as a field in a new job's hint.
 
 The store calls the ``announce_*`` functions inside its transactions. Pumps subscribe to ``hub``.
 """

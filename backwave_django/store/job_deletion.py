@@ -5,7 +5,7 @@ Some facts must outlive a deleted job, so ``delete_jobs`` preserves them:
 - That it succeeded with its unique key. Failed jobs with that key get
   ``key_has_succeeded``, so that a requeue does not repeat the work.
 - That it did not succeed. Its workflow remembers that, and a child that needed the success keeps
-  its *edge*, which is its row in ``Dependency``.
+  its edge.
 """
 
 from collections.abc import Iterable, Sequence

@@ -1,15 +1,6 @@
 """How jobs take and give up the slots of kept limits; see ``core.limits.kept``.
 
-Under a *kept limit*, a job keeps its slot from its first start until it has finished, even between
-attempts. Such a job is a *keeper*, and its column ``kept_key`` names the limit's key. A job that
-still needs a slot has a *slot request* in its ``limit_key``, and loses the slot request when it
-becomes a keeper.
-
 Only unfinished jobs count as keepers. So the code that ends a job does not have to free its slot.
-
-Two more words occur below. A job's *next call* is what the retry of a Celery task stores for the
-next attempt, which may include another limit key. A job has *gathered* the jobs that it has
-enqueued with ``ctx.gather``, and waits for them.
 """
 
 from collections.abc import Collection, Mapping, Sequence

@@ -6,8 +6,6 @@ and each pump reads those above the last number that it has seen.
 
 Taking a number locks a counter until the commit, and an operator's transaction may be slow. So it
 writes its note without a number, and the pump that first sees the note numbers it.
-
-A *slot key* is the internal key under which a kept limit counts the jobs that keep its slots.
 """
 
 from collections.abc import Collection, Iterable

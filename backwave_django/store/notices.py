@@ -1,7 +1,7 @@
 """The stored state of alert checks: when the next is due, the open incidents and the outbox.
 
 Many processes may try to check for alerts, and ``try_acquire_alert_check`` lets one of them do it.
-The *outbox* has the notifications that are still to be sent. All of this state is in one row: the
+The outbox has the notifications that are still to be sent. All of this state is in one row: the
 ``Notice`` whose ``cause`` is empty.
 """
 

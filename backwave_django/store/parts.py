@@ -1,7 +1,7 @@
 """Finds the parts of jobs: the jobs that they have enqueued with ``ctx.gather()``.
 
-The job that has called ``ctx.gather()`` is the *gatherer*. It waits for its parts, so in the table
-of dependencies it is the child (``c``), and each part is a parent (``p``).
+A gatherer waits for its parts, so in the table of dependencies it is the child (``c``), and each
+part is a parent (``p``).
 """
 
 from collections.abc import Collection

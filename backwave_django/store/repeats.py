@@ -7,8 +7,8 @@ A requeue or rerun asks two questions about an ended job with a unique key:
   win, so a job is outdated by a newer one with its key.
 
 Job IDs grow over time, so the higher ID has the newer arguments. That stays true because an
-outdated job is never rerun: its copy would have old arguments and a new ID. A job's *policy* is its
-``if_duplicate`` column. The jobs of different tenants do not count for each other.
+outdated job is never rerun: its copy would have old arguments and a new ID. The jobs of different
+tenants do not count for each other.
 """
 
 import json

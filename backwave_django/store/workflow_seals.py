@@ -1,8 +1,7 @@
 """What a workflow remembers of operators: that it was cancelled or restarted, or has lost a job.
 
-Cancelling or restarting a workflow *seals* it, by setting ``cancelled_at`` in its row. A requeue
-refuses the jobs of a sealed workflow, so that requeuing the failures of an outage does not start
-the workflow again. A retry of a cancelled workflow *lifts* the seal.
+A workflow is sealed by setting ``cancelled_at`` in its row. ``core.lifecycle.workflow_seals`` has
+the rules.
 
 A requeue reads the seal only after it has locked its jobs, and a cancellation locks the workflow's
 unsuccessful jobs before it sets the seal. So either the requeue sees the seal, or the cancellation

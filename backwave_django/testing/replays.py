@@ -1,8 +1,4 @@
-"""Warns of a replay that sends mail again, or gathers other calls than its first attempt did.
-
-An *effect* is something that a job does outside a step, such as sending mail, and that each replay
-therefore repeats.
-"""
+"""Warns of a replay that sends mail again, or gathers other calls than its first attempt did."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress

@@ -1,7 +1,6 @@
 """Selects the schedules that run in a harness, and aligns stored rows with its virtual time.
 
-It also lets the harness handle closed owners. A *visit* is a pump's periodic look at such an owner,
-in which it cancels the owner's jobs, or erases them once that is due.
+It also lets the harness handle closed owners.
 """
 
 from collections.abc import Iterator

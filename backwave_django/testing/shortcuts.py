@@ -6,9 +6,6 @@ statements would avoid that, but they bypass Django's query log and outlive the 
 
 No shortcut decides anything. Each notices that there is nothing to decide, and otherwise leaves the
 work to the store.
-
-A *survey* is the statement with which a claim finds out which queues have due jobs, and at which
-priorities. The jobs of one queue and priority are a *level*.
 """
 
 from datetime import datetime

@@ -1,8 +1,8 @@
 """``ctx.spend`` and ``ctx.throttle`` in a test.
 
-Both draw on a rate limit, whose used part is stored as a *bucket*. In a test, they cannot write it
-at once: a second connection would escape the test's transaction, and a write on the job's own
-connection may be rolled back. So the buckets stay in memory until the attempt has ended.
+Both draw on the bucket of a rate limit. In a test, they cannot write it at once: a second
+connection would escape the test's transaction, and a write on the job's own connection may be
+rolled back. So the buckets stay in memory until the attempt has ended.
 """
 
 from collections import defaultdict, deque

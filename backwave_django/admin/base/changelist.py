@@ -1,8 +1,8 @@
 """The base class of the admin's long lists, and the lists of the audit log and of workflows.
 
 They use keyset pagination: a *cursor* in the URL has the sort key of the row at which a page
-starts, so no page needs COUNT, OFFSET or DISTINCT. A search that no index serves *scans*: it reads
-the rows in order, one bounded range per statement, until the page is full or its time is up.
+starts, so no page needs COUNT, OFFSET or DISTINCT. A search that no index serves reads the rows in
+order, one bounded range per statement, until the page is full or its time is up.
 """
 
 import re

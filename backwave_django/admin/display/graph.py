@@ -3,7 +3,7 @@
 Each column holds up to ``MAX_ROWS`` boxes. In a column with more jobs, the jobs of one type and
 state share a box, but the first failed jobs keep their own.
 
-A *node* is one job of the workflow here, and an *edge* leads from a parent to its child.
+A *node* is one job of the workflow here.
 """
 
 from collections import defaultdict

@@ -3,8 +3,7 @@
 An operation returns an ``ActionAnswer`` for each job, and ``describe_results`` turns those into one
 message. The ``mention_*`` functions add the jobs for which there is no answer.
 
-An action can also reach a job's *dependents*, which wait for it, its *parts*, which it has enqueued
-with ``ctx.gather``, and its *gatherers*, of which it is a part.
+An action can also reach a job's dependents, its parts and its gatherers.
 """
 
 from collections.abc import Iterable, Iterator, Sequence

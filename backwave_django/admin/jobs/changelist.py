@@ -1,8 +1,7 @@
 """The list of jobs: exactly the matching jobs, at a cost that does not grow with the table.
 
-A *segment* is a part of the list that one index returns in order. The scheduled jobs have three
-tabs, called *timings*: due, delayed and retrying. For a condition that no index serves, the list
-*scans*: it reads the jobs in order until the page is full or its time is up.
+The scheduled jobs have a tab for each timing: due, delayed and retrying. For a condition that no
+index serves, the list reads the jobs in order until the page is full or its time is up.
 
 ``JobChangeList`` parses the URL into the conditions ``wanted``, and reads one page of jobs. Its
 public properties give the template its tabs, filters and notes.

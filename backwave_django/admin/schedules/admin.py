@@ -1,7 +1,4 @@
-"""Schedules: when each runs, and how its last runs ended.
-
-A schedule is *retired* once the code no longer declares it.
-"""
+"""Schedules: when each runs, and how its last runs ended."""
 
 from datetime import datetime
 from typing import Any, Final

@@ -3,8 +3,6 @@
 The form shows the arguments as JSON, with asterisks, the *mask*, in place of each secret. Saving
 compares three versions: ``stored`` in the row, ``shown`` in the form, and ``submitted`` by the
 user. A mask that the user has left alone gets its stored value back.
-
-*Typed values* are dataclasses, enums and models, which a payload stores in an encoded form.
 """
 
 import json

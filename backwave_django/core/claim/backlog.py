@@ -1,8 +1,7 @@
 """A pump's view of one level: the subqueues that have due jobs, ready or blocked.
 
-A *level* is the jobs of one queue and priority, and a *subqueue* is those of them with the same
-share and limit keys. A *head* is what the pump knows about one subqueue. The view only says where
-to look. Each claim reads the jobs and the limits that it acts on.
+A *head* is what the pump knows about one subqueue. The view only says where to look. Each claim
+reads the jobs and the limits that it acts on.
 
 A subqueue is *ready* unless one of its limit keys is known to be full. A *blocked* subqueue waits
 behind that key until the key *opens*, which means that it has capacity again. Claims then check the
@@ -10,9 +9,6 @@ key and not its subqueues, so a full key costs the same however many jobs and ot
 
 A subqueue is *forgotten* if the pump has dropped it to save memory, although it still has due jobs.
 The view keeps a note of where and when to look for it again.
-
-A share *owes a turn* after it has started a job from a limited backlog. Its next start then goes to
-another of its keys, if it has one, so that the backlog cannot lock the others out; see ``turns``.
 
 For example, the key "vendor" allows two jobs at a time. Share A has jobs 1, 2 and 3 under that key,
 and share B has jobs 4 and 5. So there are two subqueues, and both are ready.
@@ -216,8 +212,7 @@ class LevelBacklog:
         full_keys = ledger.full_keys(head.subqueue, head.keys)
         if not full_keys:
             return None
-        # A *slot key* counts the jobs that keep a slot of a kept limit until they finish. While a
-        # job cannot get such a slot, its other keys do not matter.
+        # While a job cannot get the slot of a kept limit, its other keys do not matter.
         full_slot_keys = {key: full_keys[key] for key in full_keys if parse_slot_key(key)}
         full_keys = full_slot_keys or full_keys
         # If several keys open at the same time, the subqueue stays behind its current one.
@@ -257,8 +252,8 @@ class BlockingKeyTimers:
         self._keys_to_recheck: dict[str, None] = {}
         #: The keys with a limit of 0, which only an operator can open.
         self._zero_limit_keys: set[str] = set()
-        #: The keys of kept limits whose slots all belong to *sleepers*: jobs that keep their slot
-        #: while they are not running. Such a key opens when the store announces a sleeper's end.
+        #: The keys of kept limits whose slots all belong to sleepers. Such a key opens when the
+        #: store announces a sleeper's end.
         self.keys_of_sleepers: dict[str, None] = {}
         self._opens_at_by_key: dict[str, datetime] = {}
         #: The same as a heap, which may also have outdated entries.

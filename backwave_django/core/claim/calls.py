@@ -1,8 +1,6 @@
 """The last step of a claim, which merges the jobs of types with the ``batch`` option into calls.
 
-A *call* is one call of a job function that serves several jobs. Its first job is the *leader*,
-which alone counts against slots and limits. The others are *followers*. A job's *items* are the
-list in its first argument, and the batch size counts those; see ``core.lifecycle.batches``.
+The batch size counts items, not jobs. ``core.lifecycle.batches`` explains calls and items.
 
 The search has leased each job as if it ran alone. Those that fit together are now merged, and each
 call that still has room is filled up with the next jobs of its ``Cohort``.

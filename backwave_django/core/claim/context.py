@@ -1,9 +1,4 @@
-"""What the parts of one claim share: ``ClaimSearch`` creates the context, and passes it down.
-
-A *level* is the jobs of one queue and priority, and a *subqueue* is those of them with the same
-share and limit keys. A job is *keyed* if it has a share or a limit key. A *shelved* job is part of
-a blocked backlog, and has been taken out of the index that polls read.
-"""
+"""What the parts of one claim share: ``ClaimSearch`` creates the context, and passes it down."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field

@@ -1,15 +1,11 @@
 """How a pump finds the subqueues of a level that have due jobs.
 
-A *level* is the jobs of one queue and priority. A *subqueue* is those of them with the same share
-and limit keys, and a job that has either is *keyed*. The subqueues that are found go into the
-level's *backlog*. Blocked jobs may be *shelved*, which takes them out of the index that claims
-normally read; see ``queues``.
+The subqueues that are found go into the level's backlog.
 
 Most levels are *small*: one page has all their unshelved jobs, and each claim reads it. A *large*
-one is *scanned* in the order of due times, one page per claim. While its jobs keep a pump busy,
+one is scanned in the order of due times, one page per claim. While its jobs keep a pump busy,
 claims also read the newest jobs, and the scan is repeated now and then. That only serves to give
-turns to subqueues that are far from the front. A scan also finds the *forgotten* subqueues again,
-which the pump has dropped from the backlog to save memory.
+turns to subqueues that are far from the front. A scan also finds the forgotten subqueues again.
 
 A claim that runs out of jobs relies on no earlier read of unshelved jobs. It reads them again, and
 if they are many, it shelves some, so that the level becomes small. A pump that keeps starting jobs

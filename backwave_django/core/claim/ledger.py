@@ -3,10 +3,7 @@
 A claim may measure keys without locks, which is enough to skip the full ones. It then locks the
 keys of the jobs that it wants, and measures those: only that count permits a start.
 
-To *measure* a key is to read its limit and its use, which together give its ``Capacity``. A
-*bucket* holds the recent starts under a rate. A *subqueue* is the jobs with the same queue,
-priority, share and limit keys. A *reservation* keeps a key's next free slot for a subqueue that
-would otherwise starve; see ``core.limits.reservations``.
+To *measure* a key is to read its limit and its use, which together give its ``Capacity``.
 """
 
 from collections import Counter

@@ -1,18 +1,13 @@
-"""A claim's search of one level, which is one priority of one queue, for jobs that limits allow.
+"""A claim's search of one level for jobs that limits allow.
 
-The search is needed if some jobs are *keyed*, which means that they have a limit key or a share.
-The level's jobs with the same share and keys are a *subqueue*, and a *head* is what the pump knows
-about one. The *backlog* has all heads. Each is either *ready*, or *blocked* behind a full key.
+The search is needed if some jobs are keyed.
 
 The search repeats three steps. It picks the subqueues whose turn is next. It *inspects* them, which
 means reading their first jobs. Then it locks their limit keys, and leases the jobs for which there
-is capacity. Subqueues that might starve *reserve* the next free slot of the key that blocks them.
+is capacity. Subqueues that might starve reserve the next free slot of the key that blocks them.
 
-To *measure* a key is to read its limit and its use. The claim's *ledger* has the results.
-
-A subqueue is *locked* if its job could not be leased, and the search then passes over it. It is
-*forgotten* if the pump has dropped its head to save memory. A key is *contested* if the jobs of
-another queue fill it. The *plain* subqueue has the jobs without a limit key or a share.
+A subqueue is *locked* if its job could not be leased, and the search then passes over it. A key is
+*contested* if the jobs of another queue fill it.
 """
 
 from collections import Counter

@@ -1,13 +1,8 @@
 """What a pump remembers between claims, and what it forgets when that is too much.
 
-A *level* is the jobs of one queue and priority, and a *subqueue* is those of them with the same
-share and limit keys. Jobs that have either are *keyed*. For each level, the pump keeps a *backlog*,
-with a *head* for each subqueue that has due jobs. A subqueue is *ready*, or *blocked* by a full
-key. In this module, a *waitlist* is either a level's ready subqueues, or those that wait for one
-key.
+A *waitlist* is either a level's ready subqueues, or those that wait for one key.
 
 ``make_room`` drops the subqueues that are likely to start last, and a later scan finds them again.
-*Shelved* jobs are blocked ones that were taken out of the index that polls read; see ``queues``.
 """
 
 from collections import Counter

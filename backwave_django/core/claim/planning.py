@@ -1,11 +1,7 @@
 """The starts that a claim intends to make, before it has locked anything.
 
-A *subqueue* is the jobs with the same queue, priority, share and limit keys, and a *head* is what
-the pump knows about one. The *backlog* keeps one order of turns for the ready heads, and one for
-those behind each full key. A plan merges the candidates from all these orders into one.
-
-A share *owes a turn* to its other keys after a start from a limited backlog; see ``turns``. The
-*ledger* has the capacities of the limit keys that the claim has read so far.
+The backlog keeps one order of turns for the ready heads, and one for those behind each full key. A
+plan merges the candidates from all these orders into one.
 """
 
 from collections import Counter

@@ -1,12 +1,8 @@
 """One claim's work on a queue's shelves, and on the limits that block its jobs.
 
-A *level* is one priority of the queue. Its jobs with the same share and limit keys are a
-*subqueue*, and jobs that have either are *keyed*. To *measure* a key is to read its limit and use.
-
 A pump must not read a blocked backlog at each poll, and yet must miss no job that appears in the
-middle of it, as a slow transaction's does. Due times cannot tell the two apart. So pumps *shelve*
-the jobs of a backlog that is mostly blocked: they write a number into each, which takes it out of
-the index that polls read. Whatever is left there is new.
+middle of it, as a slow transaction's does. Due times cannot tell the two apart. So pumps shelve the
+jobs of a backlog that is mostly blocked. Whatever is left in the index that polls read is new.
 
 Shelves are numbered in the order of their commits, so a pump reads each shelf once and misses none.
 A new pump scans the shelved jobs by due time instead, so that the oldest start first. A shelf says
@@ -17,8 +13,7 @@ A manual edit can change a job without taking it off its shelf, or a limit witho
 So each pump *refreshes* its knowledge of a queue now and then.
 
 A claim calls ``prepare`` first, and then ``begin_search`` and ``end_search`` for each level that it
-searches. ``shelve_blocked_jobs`` acts on what those searches have found. A *scan* reads a level's
-jobs over several claims, and a subqueue is *forgotten* if the pump has dropped it to save memory.
+searches. ``shelve_blocked_jobs`` acts on what those searches have found.
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -171,7 +166,7 @@ class QueueSearch:
     def _is_floor_held_down(self) -> bool:
         """Return whether an old blocked job slows the reads of its level down.
 
-        A *floor* makes reads begin at the level's oldest unshelved job. If that job stays blocked,
+        A floor makes reads begin at the level's oldest unshelved job. If that job stays blocked,
         each read passes the dead index entries of all the newer jobs that have been claimed.
         """
         long_ago = self._claim.now - self._claim.tuning.survey_every
@@ -293,9 +288,6 @@ class QueueSearch:
 
     def _notice_freed_slots(self, *, has_lost_keys: bool) -> Collection[str]:
         """Return the keys of kept limits in which the store has found freed slots.
-
-        Under a kept limit, a job is the *keeper* of a slot until it has finished, and a *sleeper*
-        while it is not running. A *slot key* is the key under which the keepers are counted.
 
         If sleepers fill only a few keys, the search measures them all. If they fill many, or if the
         pump has lost keys, each claim has the store look for keepers that have ended.

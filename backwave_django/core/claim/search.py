@@ -1,13 +1,10 @@
 """One claim: it visits queues and priorities in order, and works out when to claim again.
 
-A claim begins with a *survey*, which lists the *levels*: each queue and priority that has jobs.
-*Plain* jobs, which have neither a limit key nor a share, are leased here. A level with other,
-*keyed* jobs is left to a ``QueueSearch``, which may also *shelve* blocked jobs so that polls no
-longer read them. A *subqueue* is a level's jobs with the same share and limit keys.
+A claim begins with a survey. Plain jobs are leased here. A level with keyed jobs is left to a
+``QueueSearch``, which may also shelve blocked jobs.
 
-The *ledger* has the capacities of the limit keys that the claim has read. ``memory`` is what the
-pump remembers about keyed jobs from its earlier claims. ``queue_keys`` has the key of a queue's own
-limit, and is empty if the queue has none.
+``memory`` is what the pump remembers about keyed jobs from its earlier claims. ``queue_keys`` has
+the key of a queue's own limit, and is empty if the queue has none.
 """
 
 from collections.abc import Iterator, Sequence

@@ -1,10 +1,4 @@
-"""What a claim reads from a store and writes to it. ``store.claim.tables`` implements this in SQL.
-
-A job is *keyed* if it has a limit key or a share, and *plain* otherwise. A *subqueue* is the jobs
-with the same queue, priority, share and limit keys. Keyed jobs that are blocked may be put on a
-numbered *shelf*, which takes them out of the index that polls read. A *reservation* keeps a limit
-key's next free slot for one subqueue, and a *bucket* holds the recent starts under a rate.
-"""
+"""What a claim reads from a store and writes to it. ``store.claim.tables`` has the SQL."""
 
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import AbstractContextManager
@@ -73,8 +67,7 @@ class ShelfPosition(NamedTuple):
     job: JobPosition = FIRST_POSITION
 
 
-#: The shelf of *parked* jobs, which were postponed to the end of their type's pause. It has no
-#: place in the order of shelves.
+#: The shelf of parked jobs. It has no place in the order of shelves.
 PARKED_SHELF: Final = 0
 
 
@@ -168,8 +161,7 @@ class ClaimTables(Protocol):
     def announce_freed_slots(self) -> tuple[Collection[str], bool]:
         """Tell all pumps of the slots that ended jobs have freed under kept limits.
 
-        Under a *kept* limit, a job keeps its slot until it has finished, even without a lease. The
-        pumps learn of the freed slots from ``read_limit_changes``.
+        The pumps learn of the freed slots from ``read_limit_changes``.
 
         Return the keys that count those limits' slots, and whether there may be more.
         """

@@ -4,10 +4,6 @@ None of them decides whether a job starts. So tests choose extreme values, with 
 workloads take the paths that otherwise need millions of jobs. The simulator draws those up to
 ``refresh_every`` for each seed. The others concern SQL, so the start-order tests, the conformance
 suite and the torture set them on PostgreSQL.
-
-A *level* is the jobs of one queue and priority, and a *subqueue* is those of them with the same
-share and limit keys. A *survey* asks which levels have due jobs, and a *scan* reads a level's due
-jobs, one page per claim. To *shelve* blocked jobs is to take them out of the index that polls read.
 """
 
 from datetime import timedelta
@@ -45,8 +41,8 @@ class ClaimTuning(Struct, frozen=True, kw_only=True):
     queues_always_surveyed: int = 16
     #: How soon a complete survey may follow a slow one: after 20 times as long as that took.
     survey_pace: Pace = Pace(20)
-    #: A *census* notes where the live leases are; see ``store.claim.lease_census``. One that takes
-    #: longer than this has found so many leases that the usual indexes are cheaper.
+    #: A census (see ``store.claim.lease_census``) that takes longer than this has found so many
+    #: leases that the usual indexes are cheaper.
     slow_census: timedelta = timedelta(microseconds=500)
 
     @property

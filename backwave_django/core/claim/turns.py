@@ -1,8 +1,5 @@
 """The order in which the subqueues of one level start their jobs.
 
-A *level* is the jobs of one queue and priority, and a *subqueue* is those of them with the same
-share and limit keys.
-
 Shares take turns, one start each. Jobs without a share are one more share.
 
 Within a share, the oldest job starts. But if that job has a limit key under which more jobs are

@@ -1,7 +1,6 @@
 """How the end of a shared call becomes an outcome for each of its jobs.
 
-With the ``batch`` option, one *call* of a job function serves several jobs: a *leader* and its
-*followers*. Jobs share a call only if they have the same batch *key*; see ``lifecycle.batches``.
+``lifecycle.batches`` explains calls, and the keys by which jobs share them.
 
 The driver first decides the outcome that the leader would get if it had run alone. Most kinds then
 simply apply to every job. A failure does not, because it may be the fault of a single item:
@@ -15,8 +14,8 @@ simply apply to every job. A failure does not, because it may be the fault of a 
 So no job is dead-lettered for a call that it has shared. Probes tell a bad item from an outage, in
 which halving would only multiply the calls.
 
-A call is passed around as its leader's ``LeasedJob``. Its *evidence* is its log and traceback,
-which only the leader stores.
+A call is passed around as its leader's ``LeasedJob``. Only the leader stores its evidence: the log
+and the traceback.
 """
 
 from collections import OrderedDict

@@ -1,8 +1,8 @@
 """The calls of batch functions that a pump holds; see ``core.lifecycle.batches``.
 
-A *call* runs a job function once for several jobs: a *leader* and its *followers*. To the rest of
-the driver, a call is just the lease of its leader: one slot, one timeout and one outcome. This
-module translates between that view and the store's, in which each job has a lease and an outcome.
+To the rest of the driver, a call is just the lease of its leader: one slot, one timeout and one
+outcome. This module translates between that view and the store's, in which each job has a lease and
+an outcome.
 """
 
 from collections.abc import Iterable, Iterator

@@ -87,9 +87,7 @@ class ClaimBuilder:
 
     ``open`` is false once it has stopped.
 
-    It also paces *housekeeping*: rewriting waiting jobs so that later claims are cheap. One kind is
-    *rekeying*, which gives a limit key to jobs that were stored before their type had that limit.
-    See ``core.housekeeping``.
+    It also paces housekeeping, such as rekeying; see ``core.housekeeping``.
     """
 
     def __init__(self, config: DriverConfig) -> None:
@@ -243,7 +241,7 @@ class ClaimBuilder:
         self._awaiting_rekeying |= {(job.queue, job.priority, job.limit_key)}
 
     def record_housekeeping(self, answer: ClaimResult, *, now: datetime) -> datetime | None:
-        """Charge the time of a claim's housekeeping to the budget, which then imposes a *rest*.
+        """Charge the time of a claim's housekeeping to the budget, which then imposes a rest.
 
         If housekeeping is left to do, return when the pump should claim again to continue it.
         Otherwise return ``None``.

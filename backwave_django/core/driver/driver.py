@@ -4,16 +4,14 @@ Sans I/O: the driver never waits, reads no clock and touches no thread. The pump
 and the test harness are its callers, and obey the same commands.
 
 A step has three parts: it reacts to the event, acts on the deadlines that have passed, and decides
-what to ask of the store next. The store commands of one step are a *round*. A *drain* is a graceful
-shutdown.
+what to ask of the store next.
 
 The driver's helpers have a module each, except that ``maintenance`` also has the heartbeats.
 ``HeldLeases`` in ``slots`` describes the stages of a lease, such as ``running`` and ``buffered``.
 *Upkeep* is the work that no job waits for: maintenance, and heartbeats that only store progress.
 
-A claim *charges* each job to its rates, and a job that never starts gets a *refund*. In a batch,
-one *call* of the function serves a *leader*, which has the slot, and its *followers*. *Callbacks*
-are the ``on_commit`` callbacks of atomic jobs, which keep their slots after their leases end.
+*Callbacks* are the ``on_commit`` callbacks of atomic jobs, which keep their slots after their
+leases end.
 """
 
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,6 @@
 """Early settle sweeps, so that a child whose parents have ended need not wait for the regular one.
 
-A *settle sweep* schedules or cancels the children of finished jobs. A *hint* is a ``SettleHinted``
-event, which says that such a child may be waiting.
+A ``SettleHinted`` event says that the child of a finished job may be waiting for a settle sweep.
 
 A hint is followed by two sweeps, because the first may come too soon. It may use a cached check for
 work, or miss a report that is still committing, or an enqueue whose own hint was throttled.

@@ -2,9 +2,9 @@
 
 The instant of an event comes with ``step``, not with the event.
 
-A *hint* is a notification that may be wrong or missing. An *embedded* pump runs inside another
-program, such as a web server. With ``batch``, one *call* of a job function serves several jobs. The
-call ends with one event, in which a job that has ended differently has its *own end*.
+A hint may be wrong or missing. An *embedded* pump runs inside another program, such as a web
+server. A batch call ends with one event, in which a job that has ended differently has its *own
+end*.
 """
 
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,7 @@
 """How a pump keeps the followers of its calls near ``MAX_FOLLOWERS_PER_PUMP``.
 
-With the ``batch`` option, one *call* of a job function serves a *leader* and its *followers*. A
-follower needs a lease but no slot, so the pump's slots do not limit the number of followers.
+In a batch, a follower needs a lease but no slot, so the pump's slots do not limit the number of
+followers.
 
 As long as claims return calls, each takes only as many jobs as could all lead a full call within
 the budget. If not even one full call fits, a claim *passes over* the job types with batches, so

@@ -1,8 +1,8 @@
 """When to poll for jobs again, and when to report outcomes again whose rows were locked.
 
-A *poll* is one claim, or several if the queues have weights. A *hint* is a wake-up notification.
-After sending one, a web process suppresses further hints for ``HINT_THROTTLE_WINDOW``. So a hint
-causes a *follow-up poll* at the end of that time, which finds the jobs that were not announced.
+A *poll* is one claim, or several if the queues have weights. After sending a hint, a web process
+suppresses further ones for ``HINT_THROTTLE_WINDOW``. So a hint causes a *follow-up poll* at the end
+of that time, which finds the jobs that were not announced.
 """
 
 from datetime import datetime, timedelta

@@ -1,10 +1,7 @@
 """How a pump gets permits for the jobs that wait to be called; see ``core.limits.permits``.
 
-Under a strict rate, a claimed job waits in its slot for a *permit*, which is a short span of time
-within which its function must be called. A job that misses that span asks for a longer one. The job
-was *admitted* when the claim counted it against the rate.
-
-A *charge* is a start that a claim has counted against a rate. A *refund* takes a charge back.
+Under a strict rate, a claimed job waits in its slot for a permit. A job that misses its permit asks
+for a longer one.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping

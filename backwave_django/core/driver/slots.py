@@ -1,8 +1,8 @@
 """The slots of a pump: running attempts, their timeouts, and outcomes that wait for the store.
 
 ``HeldLeases`` records the stage of each lease, and ``Slots`` starts, times out and stops attempts.
-In a batch, one *call* of the function serves several jobs. Here, the lease of its first job, the
-*leader*, stands for them all, and ``HeldCalls`` adds the *followers* to what goes to the store.
+The lease of a batch call's leader stands for all its jobs, and ``HeldCalls`` adds the followers to
+what goes to the store.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -276,9 +276,9 @@ class Slots:
     ) -> tuple[c.Execute, ...]:
         """Give each job a slot, and return the command that starts these jobs.
 
-        Short jobs that mostly compute are *held back*: they have a slot, but wait for one of a few
-        threads; see ``short_jobs``. The jobs whose leases are in ``start_immediately`` never are.
-        The suspects in ``without_process`` run where they would without their losses.
+        Short jobs that mostly compute are held back; see ``short_jobs``. The jobs whose leases are
+        in ``start_immediately`` never are. The suspects in ``without_process`` run where they would
+        without their losses.
         """
         if not jobs:
             return ()

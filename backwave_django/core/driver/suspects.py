@@ -1,7 +1,7 @@
 """The suspects that wait in a pump's slots for their trials; see ``core.lifecycle.trials``.
 
-A suspect was running when a process died, and its next attempt is its *trial*. To find the culprit,
-a pump runs only a few trials at once. The more often a job was lost, the lower its ``at_once``.
+To find out which suspect has killed a process, a pump runs only a few trials at once. The more
+often a job was lost, the lower its ``at_once``.
 
 A pump has a fixed *room* for trials, which counts as 1. Each trial takes ``1 / at_once`` of it, so
 eight trials with ``at_once=8`` fill it, and so does one with ``at_once=1``. A *crowd* is too many

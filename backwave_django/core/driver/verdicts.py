@@ -171,8 +171,8 @@ def outcome_for_release(
     ``ran`` means that the job function may have begun, and ``failure`` is the cause, unless that is
     a shutdown. With either, the release is an interruption. Otherwise the job stays as it was.
 
-    An interruption is *blamed* on the job if the job may have caused it. Far fewer of those in a
-    row dead-letter the job; see ``core.lifecycle.interruptions``.
+    An interruption is blamed on the job if the job may have caused it. Far fewer of those in a row
+    dead-letter the job; see ``core.lifecycle.interruptions``.
 
     =====  ====================================  ============  ======
     ran    cause                                 interruption  blamed

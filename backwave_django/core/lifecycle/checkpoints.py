@@ -1,8 +1,7 @@
 """The values that a job saves to continue later: its position, step results and waits.
 
 In this module, every such saved value is a *checkpoint*, and its name shows its kind; see
-``parse_checkpoint_name``. A *gather* is a call of ``ctx.gather()``. Its *snapshot* records how the
-gathered jobs had ended.
+``parse_checkpoint_name``. The *snapshot* of a gather records how its parts had ended.
 
 The module has three parts: the names of checkpoints, the stored form of waits and what a requeue
 deletes, and the rule by which saved progress resets a job's counts of failures.

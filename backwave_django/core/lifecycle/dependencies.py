@@ -2,8 +2,6 @@
 
 Both the reference store and the databases' stores use these functions, so that a dependent's state
 does not depend on where it is kept. ``None`` as a parent's state means that the parent is gone.
-
-An *edge* is the dependency of a child on one parent.
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence

@@ -16,8 +16,7 @@ from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.limits.keys import NO_LIMIT_KEY
 lazy from backwave_django.core.lifecycle.checkpoints import FailureCounts
 
-#: How the JSON of each typed value begins. A *typed value* is an instance of a class, such as a
-#: dataclass, that is stored together with the name of that class.
+#: How the JSON of each typed value begins.
 OBJECT_TAG: Final = '{"$object":{"class":'
 #: A payload with typed values has this key, because encryption may hide their tags.
 TYPED_PAYLOAD_KEY: Final = "$typed"

@@ -1,9 +1,4 @@
-"""The capacity of a limit key: how many more of its jobs may start, and when.
-
-A *bucket* holds the recent starts under a rate. A *subqueue* is the jobs with the same queue,
-priority, share and limit keys. A *reservation* keeps a key's next free slot for a subqueue that
-would otherwise starve; see ``reservations``.
-"""
+"""The capacity of a limit key: how many more of its jobs may start, and when."""
 
 from datetime import datetime
 from typing import NamedTuple

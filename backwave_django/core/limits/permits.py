@@ -1,6 +1,6 @@
 """Permits, which make a strict rate count the moment at which a job's function is called.
 
-A strict rate is a sliding window, whose counts are stored in a *bucket*. A start counts for the
+A strict rate is a sliding window, whose counts are stored in a bucket. A start counts for the
 rate's period plus a small *margin*. The window *opens* when it has room for one more start.
 
 A claim counts a job when it leases it, which is the job's *admission*. That admits jobs at the

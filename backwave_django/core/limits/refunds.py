@@ -1,7 +1,7 @@
 """Refunds, which take a job off its rates if it is released before its function is called.
 
-A claim *charges* each job to the *buckets* that count the recent starts under its rates. Without
-refunds, a shutdown just after a claim could use up a rate per day without a single call.
+A claim *charges* each job to the buckets of its rates, and a *refund* takes such a charge back.
+Without refunds, a shutdown just after a claim could use up a rate per day without a single call.
 """
 
 from collections.abc import Iterable, Mapping

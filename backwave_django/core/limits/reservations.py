@@ -5,8 +5,7 @@ And a job with several keys needs a slot of each at the same moment, which may n
 Such jobs reserve the next slot of a key that blocks them. They reserve one key after the other, the
 one with the lowest limit first, so that few slots stand idle. A key has one reservation.
 
-A reservation belongs to a *subqueue*: the jobs with the same queue, priority, share and limit keys.
-Here, a blocked subqueue is called a *waiter*.
+A reservation belongs to a subqueue. Here, a blocked subqueue is called a *waiter*.
 
 The jobs that have waited longer take a reservation over, so two jobs never wait for each other.
 When a job uses a reservation, its subqueue begins to wait again, and against other queues so does

@@ -4,7 +4,7 @@ A worker, the harness and the simulator each call ``next_step`` in a loop, and p
 answers to ``record``. ``throttling`` has the store's side.
 
 An answer is a ``Clearance``, which says when the job may go on or must ask again. Under a strict
-rate, it comes with a *permit*: a short span of time within which the job must make its call.
+rate, it comes with a permit.
 """
 
 from abc import ABC, abstractmethod

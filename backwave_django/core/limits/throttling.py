@@ -1,7 +1,7 @@
 """What a running job asks of a rate, and how the store answers.
 
 Under a strict rate, ``ctx.throttle`` sends a ``CallRequest``. Like the start of a job, that gets a
-*permit*, which allows one call within a short span of time; see ``permits``.
+permit for one call; see ``permits``.
 
 Under an average rate, it sends a ``TokenRequest``. That takes the tokens from the rate's token
 bucket at once, even into debt, and the job waits until the debt up to its own tokens is repaid. So

@@ -1,7 +1,6 @@
 """Checks that the options and the function of a job type allow it to have ``batch``.
 
-With ``batch``, each job passes a list of *items* as its first argument. A worker joins the lists of
-several jobs, and makes one *call* of the function for all of them.
+``core.lifecycle.batches`` explains calls and items.
 """
 
 import inspect

@@ -4,9 +4,8 @@ A job type holds a function and its options. In the caller's process, ``enqueue`
 turn a call into a payload. In a worker, ``decode`` restores and upcasts the arguments, and
 ``invoke`` calls the function.
 
-A *typed value* is a dataclass, an enum member or a Pydantic or msgspec model, which is stored with
-the name of its class. A call is *unbound* if its arguments cannot be matched to the function's
-parameters, because a decorator changes them on the way.
+A call is *unbound* if its arguments cannot be matched to the function's parameters, because a
+decorator changes them on the way.
 """
 
 import functools

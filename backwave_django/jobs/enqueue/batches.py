@@ -1,9 +1,7 @@
-"""The ``batch`` option, with which one *call* of a job function serves several jobs.
+"""The ``batch`` option, with which one call of a job function serves several jobs.
 
-Each job passes a list of *items* as its first argument, and a worker joins these lists. Jobs can
-share a call only if they have the same *merge key*, which is everything else that the function
-could notice, such as the other arguments and the owner. An enqueue stores a digest of the merge
-key in the job's ``BatchKey``, by which a claim finds the jobs that belong together.
+An enqueue stores a digest of the job's merge key in its ``BatchKey``, by which a claim finds the
+jobs that belong together; see ``core.lifecycle.batches``.
 """
 
 import json

@@ -1,7 +1,6 @@
 """The ``owner`` option: how owners are spelt, and which owner a new job gets.
 
-An *owner* is the customer or other party whose work a job is. Closing an owner cancels its jobs,
-but spares the *marked* ones: the *mark* is ``even_if_closed=True``.
+Closing an owner cancels its jobs, but spares the marked ones.
 
 Code runs in a *scope*, which has the owner that new jobs inherit. A running job opens a scope, and
 so does an ``owned_by`` *block*. Every way to start work obeys these rules:

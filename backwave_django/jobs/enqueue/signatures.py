@@ -3,7 +3,6 @@
 ``job.s(...)`` creates one, and workflows, schedules and ``ctx.gather`` take them. A signature
 remembers the tenant in which it was created, and refuses to be enqueued in another. It also
 remembers the ``owned_by`` block around it, so that its job gets that owner after the block too.
-A job is *marked* if it has ``even_if_closed=True``, and so runs even if its owner is closed.
 """
 
 from collections.abc import Mapping

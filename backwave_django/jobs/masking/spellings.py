@@ -12,9 +12,6 @@ Each decoding shortens the text, so a match must be traced back to the original.
     decoded twice  k=top/secret&x        the secret is found at [2:12]
 
 ``_decode_escapes`` returns each decoded text with a function that maps its indexes one line up.
-
-The *forms* of a secret are the strings to search for: the secret itself, and the parts of it that
-are often quoted alone.
 """
 
 import html

@@ -17,8 +17,7 @@ The text is JSON that every supported database can store, ``jsonb`` included, an
 nor lone surrogates. Each type has a *writer* function in ``_WRITERS_BY_TYPE``. A writer receives
 the number of bytes left, and stops when none remain, so a refusal costs no more than the limit.
 
-A *tag* is a JSON object with one key, such as ``{"$uuid": "..."}``, that stands for a type that
-JSON lacks. ``extended_types``, imported here as ``tags``, writes and reads them.
+``extended_types``, imported here as ``tags``, writes and reads the types that JSON lacks.
 """
 
 import json

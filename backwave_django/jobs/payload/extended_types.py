@@ -11,8 +11,7 @@ an integer) and a negative zero loses its sign. Such floats are tagged.
 A tag may come twice in its object. The first then holds a note, such as the zone of a datetime.
 JSON parsers keep the last of two equal keys, so releases that know no notes still read the value.
 
-A *typed value* is a dataclass, an enum member or a Pydantic or msgspec model. It is stored as a
-``StoredObject``, with the name of its class.
+A typed value is stored as a ``StoredObject``, with the name of its class.
 
 All ``write_`` functions take the same arguments: the value, how deeply it is nested, and how many
 bytes the size limit has left. Most need only the value.

@@ -1,7 +1,7 @@
 """Encodes and decodes the values of ``@job`` functions, which may contain typed values.
 
-A *typed value* is a dataclass, an enum member or a Pydantic or msgspec model. The plain codec is
-tried first, so that other values cost nothing more, and the package ``typed`` is not even loaded.
+The plain codec is tried first, so that plain data costs nothing more, and
+the package ``typed`` is not even loaded.
 """
 
 from collections.abc import Callable

@@ -1,7 +1,7 @@
-"""The ``ctx`` of a function with ``batch``, of which one *call* serves several jobs.
+"""The ``ctx`` of a function with ``batch``, of which one call serves several jobs.
 
-Each job has enqueued a list of *items*, and the function gets them all in one list. ``ctx.fail``
-traces an item back to its jobs. A job's *position* is its index in ``leased.jobs``.
+The function gets the items of all these jobs in one list. ``ctx.fail`` traces an item back to its
+jobs. A job's *position* is its index in ``leased.jobs``.
 """
 
 import json

@@ -1,8 +1,6 @@
 """Saves a job's positions and steps, and stops saving once its attempt has to end.
 
 A *position* says how far a long job has got, and is saved by ``ctx.checkpoint`` or ``ctx.chunks``.
-A *step* is a remembered call or a wait. Each attempt runs the job function from the top, and gets
-the saved result of each step that an earlier attempt has finished. That is a *replay*.
 
 Positions, results and exceptions are all saved as ``Checkpoint`` rows. A *marker* is such a row
 with bookkeeping for replays, which is queued and then written with the next save. Saving

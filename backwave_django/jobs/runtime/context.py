@@ -3,8 +3,8 @@
 ``JobContext`` is the public ``ctx``. Most of its methods delegate to helpers that are created on
 first use, such as ``DurableSteps`` for checkpoints, remembered calls and waits.
 
-After a wait, the function is *replayed* from the top. An *effect* is something that it does outside
-a remembered call, such as enqueueing a job. Effects are noted, to warn if a replay repeats them.
+An *effect* is something that the function does outside a remembered call, such as enqueueing a job.
+Effects are noted, to warn if a replay repeats them.
 """
 
 # Django's ``Task`` is generic only for type checkers.

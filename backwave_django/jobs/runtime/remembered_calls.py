@@ -1,9 +1,8 @@
 """Saves and replays the results and exceptions of ``ctx.remember``.
 
-After a wait or a failure, a job function is *replayed* from the top, and each remembered call
-returns its saved result. Exceptions must be replayed too. Take a job whose "charge" call raises,
-and which catches that and makes a "refund" call. If a replay made the "charge" call again, it
-might succeed, and the customer would be charged after the refund.
+In a replay, each remembered call returns its saved result. Exceptions must be replayed too. Take a
+job whose "charge" call raises, and which catches that and makes a "refund" call. If a replay made
+the "charge" call again, it might succeed, and the customer would be charged after the refund.
 
 But a retry is there to repeat calls that have failed. So when an attempt fails,
 ``clear_errors_for_retry`` erases the exception that it fails with, and those that the function has
@@ -12,8 +11,7 @@ another place in the code after it. A loop that only collects the failures of it
 handled them.
 
 Each exception is saved under a *key*, made of the call's name and the number of its failure. A
-*site* is the place in the code from which a call is made. A *signal* is an exception with which a
-job steers its attempt, such as ``Snooze``. A *position* is what ``ctx.checkpoint`` saves.
+*site* is the place in the code from which a call is made.
 """
 
 from collections import Counter

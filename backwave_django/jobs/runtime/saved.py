@@ -1,7 +1,7 @@
 """Reads the values that a job's earlier attempts saved.
 
-Each value, such as a position or the result of a step, is a *checkpoint* row with a name. A job may
-have thousands, so they are read in batches, with few statements and a bounded amount of memory.
+A job may have thousands of checkpoints, so they are read in batches, with few statements and
+a bounded amount of memory.
 """
 
 from collections.abc import Sequence

@@ -4,9 +4,9 @@ Beyond the payload codec, it keeps text from ``mark_safe``, and what Backwave's 
 handles, action results, and the result of a task's ``enqueue``. Other readers, such as the admin,
 get an ID and plain text.
 
-Such an object is stored as its ID, under the codec's ``$uuid`` *tag*. The key comes twice, first
-with a *note* that has the other data: ``{"$uuid": {"created": true}, "$uuid": "..."}``. An ordinary
-JSON parser keeps only the last of two equal keys, and so sees just the ID.
+Such an object is stored as its ID, under the codec's ``$uuid`` tag. The key comes twice, first with
+a *note* that has the other data: ``{"$uuid": {"created": true}, "$uuid": "..."}``. An ordinary JSON
+parser keeps only the last of two equal keys, and so sees just the ID.
 """
 
 import json

@@ -1,10 +1,9 @@
 """Finds out which entries of ``BACKWAVE["CARRY"]`` carry the tenant.
 
-Each entry has a name, a *reader* that returns a value at the enqueue, and a function that applies
-that value in the job. A project cannot rename an entry, because waiting jobs have the name in their
-tags. So the tenant's entry may have any name, and is recognized by its functions: they are known
-ones, or the reader returns another value inside a tenant than outside. Only as a last resort do the
-names ``tenant`` and ``tenant_id`` count.
+Each entry has a name, a reader and an applier; see ``carried``. A project cannot rename an entry,
+because waiting jobs have the name in their tags. So the tenant's entry may have any name, and is
+recognized by its functions: they are known ones, or the reader returns another value inside a
+tenant than outside. Only as a last resort do the names ``tenant`` and ``tenant_id`` count.
 """
 
 from types import ModuleType

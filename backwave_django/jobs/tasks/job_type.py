@@ -1,7 +1,6 @@
 """The job type that runs the function of a Django task, and sends the task's signals.
 
-A task's *framework* is ``django.tasks``, or else its backport, the ``django_tasks`` package. Each
-has its own classes and signals, which ``framework_of_task`` finds.
+Each framework of tasks has its own classes and signals, which ``framework_of_task`` finds.
 """
 
 from collections.abc import Mapping

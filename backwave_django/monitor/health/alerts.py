@@ -1,8 +1,6 @@
 """Problems that need an operator, each with what to do about it.
 
-An alert is *severe* if it fails the health check, and *mild* otherwise. A *failure* is a job type
-together with a fingerprint. A *view*, such as a ``QueueView``, is a row with the facts that are
-derived from it.
+A *view*, such as a ``QueueView``, is a row with the facts that are derived from it.
 
 Start with ``compute_alerts``. It calls the ``..._alerts`` generators, each of which checks one
 subject. ``new_alert`` takes a code from ``ALERT_RULES``, the text, the remedy, and what the alert

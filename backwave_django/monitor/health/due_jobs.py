@@ -2,8 +2,7 @@
 
 ``StallDetector`` uses this to find stalled queues, and to count the slots that a queue could use.
 
- Under a *kept* limit, a job keeps its slot from its first start until it has
-finished, even while it waits. So all its slots can be taken although no job is running.
+All slots of a kept limit can be taken although no job is running; see ``core.limits.kept``.
 """
 
 from collections import Counter

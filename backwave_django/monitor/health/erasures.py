@@ -1,6 +1,6 @@
 """The alert about erasures that cannot finish.
 
-Workers *erase* an owner by deleting its work. An *obstacle*, such as an unfinished job or a foreign
+Workers *erase* an owner by deleting its work. An obstacle, such as an unfinished job or a foreign
 key of the project, can hold that up until an operator steps in.
 """
 

@@ -1,7 +1,4 @@
-"""Counts the jobs that a failure has kept in line until their deadlines passed.
-
-A *failure* is a group of jobs with the same type and fingerprint.
-"""
+"""Counts the jobs that a failure has kept in line until their deadlines passed."""
 
 from collections.abc import Sequence
 

@@ -4,8 +4,7 @@ Such a run of failed attempts is a *streak*, and a long one raises the ``no_succ
 are read from the ``AttemptCount`` table, because successful jobs may be deleted at once. That table
 counts by periods of 5 minutes, so the length of a streak is known only to within half of that.
 
-A *failure* is a job type together with a fingerprint. An operator *silences* it by acknowledging
-it, which lasts until the type's next success.
+An operator *silences* a failure by acknowledging it, which lasts until the job type's next success.
 """
 
 from collections import Counter, defaultdict

@@ -1,8 +1,6 @@
 """The alerts about limit keys that jobs have put on hold.
 
-An *outage* is a series of holds that jobs have requested with ``outage=True``, because the service
-that they call is down. After each of these holds, the key is *reopening*: for a minute, its jobs
-run one at a time, to try the service again.
+``core.limits.holds`` explains outages, and how a key reopens after one.
 """
 
 from collections.abc import Iterable, Iterator, Sequence

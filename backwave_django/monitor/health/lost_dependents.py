@@ -1,8 +1,7 @@
 """The alert about jobs that were cancelled as a side effect of closing an owner.
 
-Closing an owner cancels its jobs, and with them any job that needs their success. If that job was
-not meant to stop with the owner, it is a *lost dependent*. ``store.endings.lost_dependents`` leaves
-a ``Notice`` row for each one, whose ``cause`` is a prefix followed by the job's ID.
+``store.endings.lost_dependents`` leaves a ``Notice`` row for each lost dependent, whose ``cause``
+is a prefix followed by the job's ID.
 """
 
 from collections import Counter

@@ -1,12 +1,12 @@
 """The detection of stalled queues, and of the cause of each stall.
 
 A queue is stalled if its jobs have waited too long. Jobs that a pause, a window, a limit or a hold
-blocks do not count. The exception is a *kept* limit, under which a job keeps its slot until it has
-finished, even while it waits: if those jobs, its *keepers*, are stuck, that is a stall. Each queue
-is reported at most once. Most data is read only after some job has waited or run for a long time.
+blocks do not count. The exception is a kept limit: if its keepers are stuck, that is a stall. Each
+queue is reported at most once. Most data is read only after some job has waited or run for a long
+time.
 
-``running_jobs`` finds the *hung* jobs, which have shown no progress for too long. ``due_jobs``
-reads the waiting ones, in *tallies* by queue and limit key. Start with ``find_stalled_queues``.
+``running_jobs`` finds the hung jobs. ``due_jobs`` tallies the waiting ones by queue and limit key.
+Start with ``find_stalled_queues``.
 """
 
 from collections import Counter

@@ -1,8 +1,6 @@
 """Alerts about jobs that stall although pumps are running, and about processes that die.
 
-A queue is *stalled* if its due jobs have waited too long, and a running job is *hung* if it has
-shown no progress for too long. A job is *unroutable* if the pumps that claim it do not know its
-type, version or arguments, and so release it.
+``stall_detector`` decides which queues are stalled, and ``running_jobs`` which jobs are hung.
 """
 
 from collections import Counter, defaultdict

@@ -1,8 +1,7 @@
 """Finds the kept limits whose keepers will not free a slot by themselves.
 
-Under a *kept* limit, a job keeps its slot from its first start until it has finished, even while it
-waits. Such a job is a *keeper*. It may wait a day for an approval, or sleep for a month, and
-neither is an incident. A job is *stuck* only if:
+A keeper may wait a day for an approval, or sleep for a month, and neither is an incident. A job is
+*stuck* only if:
 
 - it is running, but has shown no progress for too long,
 - it has waited for an event for longer than ``MAX_EVENT_WAIT``,

@@ -1,8 +1,7 @@
 """Finds the jobs that have shared one call of a job function with the ``batch`` option.
 
-The job that was claimed first is the call's *leader*, and the others are its *followers*. A call is
-named by the leader's ID and ``run``. While it runs, the followers' leases point to the leader.
-Afterwards, the leader's outcome lists their IDs.
+A call is named by its leader's ID and ``run``. While it runs, the followers' leases point to the
+leader. Afterwards, the leader's outcome lists their IDs.
 """
 
 from collections.abc import Sequence

@@ -5,9 +5,6 @@ everywhere. ``selection`` reads the jobs that match.
 
 Three kinds of index can serve a condition: those of the selected state, the index of job types, and
 a filter's own index. For any other condition, a list must *scan*, which means testing job by job.
-
-A *segment* is a part of a list that one index provides in order. A *tenant* is a schema of
-django-tenants, and its jobs have tags that name it.
 """
 
 from collections.abc import Collection, Mapping, Sequence

@@ -1,7 +1,6 @@
 """The data that pages and commands show of one job, and of the jobs about one business object.
 
-The *subject* of a job is that object, which its ``about`` column names. An *edge* is a row of the
-``Dependency`` table.
+The *subject* of a job is that object, which its ``about`` column names.
 """
 
 from collections.abc import Iterable, Sequence

@@ -3,9 +3,8 @@
 The first reason that blocks is the decisive one. The others are listed too, so that an operator can
 fix them all together. A job that nothing blocks has one reason, which says what happens next.
 
-An *edge* is a row of the ``Dependency`` table. Its kind is "line" if the parent is the job ahead in
-a line, and "gather" if the parent is one of the child's parts. A workflow has a *seal* if it was
-cancelled or restarted. A ``Closing`` says when an owner was closed, and by whom.
+The kind of an edge is "line" if the parent is the job ahead in a line, and "gather" if the parent
+is one of the child's parts. A ``Closing`` says when an owner was closed, and by whom.
 
 Start with ``iter_job_state_reasons``, which chooses the ``_explain_...`` functions by the state.
 """

@@ -1,7 +1,6 @@
 """Finds the jobs that were dead-lettered because one of their parts had failed.
 
-A *gatherer* is a job that waits for its parts with ``ctx.gather``. It has *died of* a part if it
-has ended with ``PartFailed``.
+A gatherer has *died of* a part if it has ended with ``PartFailed``.
 """
 
 from collections import Counter

@@ -5,7 +5,7 @@ here tests at most ``MAX_JOBS_TESTED_PER_COUNT + 1`` jobs, in the order of an in
 If the index has more, the count is only a minimum.
 
 A *tab* of the job list is either a state or a *timing*, which says whether a scheduled job is due,
-delayed or retrying. A *segment* is a part of a list that one index provides in order.
+delayed or retrying.
 """
 
 from collections import Counter

@@ -1,8 +1,8 @@
-"""The progress of the jobs that a job has gathered, which are called its parts.
+"""The progress of a job's parts.
 
-A *gather* is one call of ``ctx.gather``. Its checkpoint lists the IDs of its parts. It is
-*discarded* if that checkpoint has been deleted, as by a requeue from the beginning. An *edge* is a
-row of the ``Dependency`` table, in which a part is the parent.
+The checkpoint of a gather lists the IDs of its parts. The gather is *discarded* if that checkpoint
+has been deleted, as by a requeue from the beginning. In the edges of a gather, the parts are the
+parents.
 """
 
 import re

@@ -5,8 +5,7 @@ superseded ones among them, their gathers at all depths, the parts of those gath
 arguments with which the message is masked. A job is read together with its lease, because the end
 of an attempt moves the progress from the lease to the job.
 
-A *gather* is a call of ``ctx.gather``. A job is *superseded* if a newer job with its unique key has
-taken its place. A *report* is what a job last passed to ``ctx.progress``.
+A *report* is what a job last passed to ``ctx.progress``.
 """
 
 import json

@@ -1,9 +1,6 @@
 """Counts and reads the jobs that match a user's ``conditions``.
 
 ``MatchingJobs`` selects the jobs for bulk actions, for their previews, and for ``find_jobs``.
-
-A *segment* is a part of a list that one index provides in order. A *tenant* is a schema of
-django-tenants, and its jobs have tags that name it.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence

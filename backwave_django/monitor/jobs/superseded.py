@@ -3,9 +3,8 @@
 A running job can only be asked to stop, so its stored cause is ``operator``, whoever has asked.
 
 A job is *superseded* when a newer job with the same unique key and ``if_duplicate="supersede"``
-takes its place. A job that was not running has the cause ``superseded``. For a running one, only a
-row of the ``Dependency`` table, an *edge*, shows what has happened. In such an edge, the job that
-was stopped is always the parent.
+takes its place. A job that was not running has the cause ``superseded``. For a running one, only an
+edge shows what has happened. In such an edge, the job that was stopped is always the parent.
 """
 
 from collections import defaultdict

@@ -1,8 +1,6 @@
 """Finds the jobs of a unique key, including those that have it as part of a fallback key.
 
-An enqueue normally raises if a job of another type or owner has its unique key. After the caller's
-commit, that would lose the work, so the job gets a *fallback key* instead: its unique key with a
-suffix. See ``store.enqueue.fallback_keys``.
+A job may have a fallback key in place of its unique key; see ``store.enqueue.fallback_keys``.
 
 So these queries search for a prefix. They do that with a range, because an index serves a range
 under any collation, but ``LIKE`` only under some.

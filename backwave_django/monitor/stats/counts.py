@@ -2,8 +2,8 @@
 
 Each count walks one index and stops at ``COUNT_LIMIT``, so that it costs the same on any table.
 
-A scheduled job is either *due* or *later*. While a job type is paused, pumps *park* its due jobs:
-they postpone them to the end of the pause, and note the real due time in the ``ParkedJob`` table.
+A scheduled job is either *due* or *later*. The real due time of a parked job is in the
+``ParkedJob`` table.
 """
 
 from collections.abc import Collection, Mapping, Sequence

@@ -1,6 +1,5 @@
 """The shares that have due jobs, and how long they have been waiting.
 
-A *subqueue* is the scheduled jobs of one queue that have the same share, limit key and priority.
 A share may have millions of jobs, so the query reads only the first job of each subqueue, which the
 SQL calls a *place*, and jumps to the next subqueue in the index. The query exists three times: with
 LATERAL for PostgreSQL, ``without_lateral`` for SQLite, and ``stepwise`` for MySQL.

@@ -1,11 +1,9 @@
 """Runs a call of a function with ``batch``: joins its jobs' items, and reports how each job ends.
 
-One *call* of such a function serves several jobs. The *leader* is the job that was claimed first,
-and its ``followers`` are the others. Each job's *items* are the list in its first argument, and the
-function gets all of them as one list.
+The function gets the items of all jobs of a call as one list; see ``core.lifecycle.batches``.
 
 One event says how the call has ended. A job that ends differently, as after ``ctx.fail(item)``,
-gets an *own end* inside that event. ``core.driver.call_outcomes`` turns both into outcomes.
+gets its own end inside that event. ``core.driver.call_outcomes`` turns both into outcomes.
 """
 
 from datetime import datetime

@@ -1,7 +1,6 @@
 """Stores a job's checkpoints while it holds its lease, on the connection of the job's thread.
 
-Here, a *checkpoint* is anything that a job saves for its later runs, such as its position or the
-result of a step. ``jobs.runtime`` decides what to save, and calls ``LeasedCheckpoints`` to do it.
+``jobs.runtime`` decides what to save, and calls ``LeasedCheckpoints`` to do it.
 
 Saving progress can reset the job's *failure counts*, such as the attempts that it has used. The
 pump has a copy of those counts, which this module keeps in step with commits and rollbacks.

@@ -3,9 +3,8 @@
 A job that was stored before its type got a limit lacks that limit's key. The worker stores the key,
 and releases the job to be claimed again; see ``rekeying``.
 
-Under a *kept limit*, a job keeps its slot from its first start until it has finished, even between
-attempts. A job that still needs such a slot has a *slot request* in its stored limit key. Here, the
-worker removes the slot request and makes the job a *keeper* of the slot; see ``core.limits.kept``.
+If a job has a slot request, the worker removes it and makes the job a keeper; see
+``core.limits.kept``.
 
 A job is *under way* if it has made an attempt, or saved a step, since it was enqueued or last
 requeued. Such a job becomes a keeper without a slot request, even if all slots are taken. Making it

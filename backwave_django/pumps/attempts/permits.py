@@ -1,7 +1,7 @@
 """How an attempt under a strict rate waits for its permit; see ``core.limits.permits``.
 
-A *permit* is a short window of time in which the job function may be called. While an attempt waits
-for one, ``short_switch_interval`` lets its thread get the GIL before that window has passed.
+While an attempt waits for a permit, ``short_switch_interval`` lets its thread get the GIL before
+the permit has expired.
 """
 
 import asyncio

@@ -11,10 +11,7 @@ be slow. A migration would miss the jobs that are requeued or enqueued later.
 Rekeying is not urgent, so the pump rests between batches. But jobs of other types that queue behind
 these jobs cannot start before they are rekeyed, so there is no rest if the worker sees any.
 
-Under a *kept limit*, a job keeps its slot between attempts. Until the job has that slot, its stored
-key needs a *slot request*, which makes it wait for one. A missing slot request is added like a
-missing key, unless the job is *under way*, which means that it has already made an attempt or saved
-a step.
+A missing slot request is added like a missing key, unless the job is under way; see ``kept_slots``.
 
 A job keeps a former key as long as the code of another running pump declares that key. During a
 deploy, old and new workers would otherwise keep undoing each other's work.

@@ -1,8 +1,8 @@
 """``ctx.throttle``, which makes a running job wait until a rate limit allows its next call.
 
-Under an average rate the job waits for tokens, and under a strict rate for a *permit*, which is a
-short window of time for the call. A ``ThrottleWait`` from ``core.limits.throttle_waits`` decides
-each *step* of such a wait: to sleep, or to ask the store. This module carries the steps out.
+Under an average rate the job waits for tokens, and under a strict rate for a permit. A
+``ThrottleWait`` from ``core.limits.throttle_waits`` decides each *step* of such a wait: to sleep,
+or to ask the store. This module carries the steps out.
 """
 
 import asyncio

@@ -4,9 +4,9 @@ A worker gets a new process from the ``launcher``, or a used one from its pump's
 ``watcher`` then sends the job to that process, and follows it. See ``forkserver`` and ``child`` for
 the other side, and ``protocol`` for what the two say to each other.
 
-A job's ``Purpose`` says why it needs a process. Its type may ask for one. It may be in a *group of
-processes*, which is a worker group with ``"POOL_TYPE": "processes"``. Or the process is only a
-*precaution* after a hang or a crash. If no process starts, only that last kind runs on a thread.
+A job's ``Purpose`` says why it needs a process. Its type may ask for one. It may be in a group of
+processes; see ``pool``. Or the process is only a *precaution* after a hang or a crash. If no
+process starts, only that last kind runs on a thread.
 """
 
 import logging

@@ -1,7 +1,7 @@
 """The events and log lines for an attempt whose process has ended without reporting an outcome.
 
 ``watcher`` finds the cause, and calls the matching method of ``ProcessDeath``. What is left of the
-process is its *evidence*: its log, and the *dump* of its stacks that ``faulthandler`` has written.
+process is its evidence: its log, and the dump of its stacks.
 """
 
 import logging

@@ -1,6 +1,6 @@
 """The stacks and the log that a pump gets from an attempt's own process.
 
-These are the attempt's *evidence*. This module runs in the pump's process, and copies them into the
+These are the attempt's evidence. This module runs in the pump's process, and copies them into the
 attempt's ``Assignment``, where the pump also finds those of attempts that run on its own threads.
 
 Evidence arrives in two ways:

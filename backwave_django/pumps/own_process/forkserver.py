@@ -2,8 +2,7 @@
 
 The pump's process has threads, so it cannot fork safely. It starts this server instead, which
 imports the project once and then forks for each request. A request brings three files: the child's
-socket to the pump, a *control* socket for kill requests and the exit code, and the *trace* file for
-the child's log and crash dump.
+job socket, its control socket and its trace file; see ``process``.
 
 If importing the project leaves a connection or a thread behind, a fork is unsafe here too; see
 ``fork_safety``. Each child is then a new interpreter, which takes longer to start. Even harmless

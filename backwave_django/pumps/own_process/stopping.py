@@ -2,7 +2,7 @@
 
 The pump escalates in three steps:
 
-1. It tells the process to *halt*: to cancel its SQL, which would otherwise keep running.
+1. It tells the process to halt, so that it cancels its SQL, which would otherwise keep running.
 2. It has the process aborted, which makes ``faulthandler`` write the stack, even in C code.
 3. It has the process killed.
 

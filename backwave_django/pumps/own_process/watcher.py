@@ -2,7 +2,7 @@
 
 The watcher passes lease renewals and stop requests to the process, and its progress to the pump.
 ``RelayedEvidence`` collects the job's log and stacks. ``ProcessStopper`` kills the process if the
-job ignores a stop request, or reaches its *hard limit*, a timeout with ``timeout_mode="kill"``.
+job ignores a stop request, or reaches its hard limit.
 
 The process normally sends the event that ends the attempt. If it dies first, ``ProcessDeath``
 builds one. After a normal end, a *pooled* process waits for the next job, and any other exits.

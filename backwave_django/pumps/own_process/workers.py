@@ -1,7 +1,7 @@
 """What the main thread of a job's process does: run the attempts that the pump sends.
 
-A new process runs one job and exits. A process of a pump's *pool* runs one job after another. While
-a job runs, the ``Relay``'s thread exchanges messages with the pump. ``trace`` is the descriptor of
+A new process runs one job and exits. A process of a pump's pool runs one job after another. While a
+job runs, the ``Relay``'s thread exchanges messages with the pump. ``trace`` is the descriptor of
 the file through which the job's log reaches the pump.
 """
 

@@ -1,8 +1,7 @@
 """Brings the stacks and logs of a pump's attempts into its heartbeats and outcomes.
 
-An attempt's *evidence* is its log and a *sample* of its stack, which show where it was when it was
-cut off. The driver decides a timeout or a release without waiting for the job function, so such an
-outcome gets its evidence here, on its way to the store.
+The driver decides a timeout or a release without waiting for the job function, so such an outcome
+gets its evidence here, on its way to the store.
 
 Heartbeats also write the samples of slow jobs into their leases. If this process dies, the pump
 that recovers a job copies the sample from there into the outcome.

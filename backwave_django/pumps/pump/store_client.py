@@ -1,8 +1,8 @@
 """Runs the commands of a pump's ``Driver`` on the store, and turns each result into an event.
 
 On the way out, reports and heartbeats get what the driver does not know of: each attempt's progress
-and its *evidence*, which is its log and stack. On the way back, each response corrects the pump's
-clock and updates its health. A failed call becomes a ``StoreFaulted`` event.
+and its evidence. On the way back, each response corrects the pump's clock and updates its health. A
+failed call becomes a ``StoreFaulted`` event.
 """
 
 from collections.abc import Callable, Iterable, Sequence

@@ -1,6 +1,7 @@
 """Database connections of attempts, over reused server sessions. Start with ``connections``.
 
-A *session* here is the driver's connection to the server, below Django's connection object.
+A *wrapper* is Django's connection object. A *session* here is the driver's *raw* connection to the
+server, below the wrapper. To *reset* a session is to discard what a job has left in it.
 
 ``connections`` gives every attempt its own Django connections, and takes them back. ``pool`` holds
 the idle sessions. ``postgresql`` resets a session if ``postgresql_sources`` has found that safe,

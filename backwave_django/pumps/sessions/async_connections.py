@@ -1,8 +1,8 @@
 """Django's connections of an async attempt, whose calls run on changing threads.
 
-The connection object stays with the attempt, with any state that its job function has set on it,
-such as a tenant. That object is called the *wrapper*. The driver's *raw* connection below it, or
-*session*, returns to the pool after each call, so the next call may get another one.
+The wrapper stays with the attempt, with any state that its job function has set on it, such as a
+tenant. The session below it returns to the pool after each call, so the next call may get another
+one.
 """
 
 import threading

@@ -4,9 +4,9 @@ Django keeps one connection for each thread and alias. Here a connection belongs
 that the next attempt inherits nothing: no transaction, hook or query log, and no tenant that a job
 function has set.
 
-A *wrapper* is Django's connection object. The *raw* connection is the driver's one underneath,
-which a ``ServerSession`` holds and a pool lends to the wrapper. If an ``Obstacle`` prevents its
-reuse, it is closed after the attempt, and a ``ChurnWarning`` counts how often that happens.
+A ``ServerSession`` holds a raw connection, which a pool lends to a wrapper. If an ``Obstacle``
+prevents its reuse, it is closed after the attempt, and a ``ChurnWarning`` counts how often that
+happens.
 """
 
 import threading

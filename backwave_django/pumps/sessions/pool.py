@@ -1,6 +1,5 @@
 """Supplies attempts with raw database connections, and keeps the idle ones in a pool.
 
-A *session* is the driver's raw connection, and a *wrapper* is Django's connection object above it.
 Each alias has one ``SessionSource``: our ``SessionPool``, Django's own pool, or no pool at all if
 an ``Obstacle`` prevents reuse. That depends on the driver and on the ``CONNECTIONS`` setting.
 

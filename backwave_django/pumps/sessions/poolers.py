@@ -5,7 +5,7 @@ which other clients may be waiting. So a worker closes one such connection each 
 them a *turn*. The connection that replaces it shows how long a client has to wait for a session. If
 that is long, the worker keeps no connections for a while.
 
-To detect a transaction pooler, we make a custom setting on a session, the *marker*. If a new
+To detect a transaction pooler, we make a custom setting on a session as a marker. If a new
 connection already has it, or a connection loses it, the pooler shares its sessions among clients.
 """
 

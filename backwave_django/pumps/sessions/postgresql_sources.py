@@ -1,8 +1,7 @@
 """Opens PostgreSQL sessions, and finds out for each how attempts can reuse it.
 
-A *session* is psycopg's raw connection. It is *direct* if there is no pooler in between. To *reset*
-it is to discard what a job has left in it, as ``DISCARD ALL`` does, which must never happen to a
-session that a pooler shares with other clients.
+A session is *direct* if there is no pooler in between. A reset, as by ``DISCARD ALL``, must never
+happen to a session that a pooler shares with other clients.
 
 *Our settings* are the keepalives and checks in ``server_settings``, by which the server notices a
 dead worker. A reset has to keep or restore them.

@@ -1,8 +1,8 @@
 """Decides whether a PostgreSQL connection passes from one attempt to the next, and how.
 
-To *reset* a session is to discard what a job has left in it. Without a pooler, that is simple. A
-session pooler reserves a server session for each connection, while a transaction pooler *shares*
-its sessions among clients, whom a reset would hit too. ``Endpoint`` says what is known about that.
+Without a pooler, it is simple to reset a session. A session pooler reserves a server session for
+each connection, while a transaction pooler *shares* its sessions among clients, whom a reset would
+hit too. ``Endpoint`` says what is known about that.
 
 ``tests/pumps/sessions/test_reuse.py`` has the decisions as a table.
 """

@@ -1,8 +1,8 @@
 """The base class of sessions for all databases.
 
-A *session* holds the driver's *raw* connection, which may outlive an attempt. Each attempt has a
-new *wrapper*, which is Django's connection object, and borrows a session from a pool. A subclass
-for each database knows how to check, reset and cancel it. An ``Obstacle`` prevents its reuse.
+A session may outlive an attempt. Each attempt has a new wrapper, which borrows a session from a
+pool. A subclass for each database knows how to check, reset and cancel it. An ``Obstacle`` prevents
+its reuse.
 """
 
 import sys

@@ -1,7 +1,5 @@
 """The rows of rate buckets.
 
-A *bucket* records how much of one limit key's rate is used up; see ``RateBucket``.
-
 Each claim under a rate updates one, so on PostgreSQL, a long transaction leaves a row with many
 dead versions. Newer versions mostly come later in the index, so these statements read it backwards,
 and stop at the first visible one. They compare the key with ``>=`` and ``<=``, because with an

@@ -1,9 +1,8 @@
 """The reads and writes that put claimed jobs into batches; see ``core.claim.calls``.
 
-With ``batch``, one *call* of a job function serves several jobs. The first is the *leader*, and the
-others are its *followers*. The claim has leased each job as if it ran alone. ``join_leases`` makes
-followers of those that share a call, and ``lease_followers`` fills a call's remaining room with
-waiting jobs of its *cohort*: those that equal the leader in the columns of ``Cohort``.
+The claim has leased each job as if it ran alone. ``join_leases`` makes followers of those that
+share a call, and ``lease_followers`` fills a call's remaining room with waiting jobs of its
+``Cohort``.
 
 These statements run after the claim's own transaction. If they fail, so does the claim. The pump
 then never hears of the leases that the claim has committed, and later finds and releases them.

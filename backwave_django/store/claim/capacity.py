@@ -1,11 +1,8 @@
 """The limits of keys and their use: running jobs, buckets, holds and reservations.
 
-A key's *capacity* is its limit together with its current use. A *bucket* records how much of a rate
-is used up. A *reservation* keeps a key's next start for jobs that would otherwise starve. A job
-with several limit keys stores them in one string, which is a *joined* key.
+A key's *capacity* is its limit together with its current use.
 
-Under a *kept limit*, a job keeps its slot between attempts, and is a *keeper*. Keepers are counted
-under a separate *slot key*.
+The keepers of a kept limit are counted under its slot key; see ``core.limits.kept``.
 """
 
 from collections.abc import Collection, Mapping
@@ -218,7 +215,7 @@ def _warn_of_rate_conflict(key: str, stored: Rate, rate: Rate) -> None:
 
 
 def _add_keepers(capacity: Capacity, row: _LimitUsageRow) -> None:
-    """Count the jobs that keep a slot. Those that are waiting occupy it too, as *sleepers*."""
+    """Count the jobs that keep a slot. The sleepers among them occupy it too."""
     capacity.running += row.number or 0
     capacity.queues.add(row.queue or "")
     if row.kind == "sleeper":

@@ -2,7 +2,7 @@
 
 1. The fast path leases jobs from the queues and priorities that had some a moment ago.
 2. If that is not enough, a search surveys which queues have due jobs, and applies the limits.
-3. For job types with ``batch``, the leased jobs are grouped into *calls* of their function.
+3. For job types with ``batch``, the leased jobs are merged into calls of their function.
 """
 
 from collections.abc import Sequence

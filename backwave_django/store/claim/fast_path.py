@@ -1,8 +1,5 @@
 """The fast path: while a pump finds only plain jobs, it claims them without a survey.
 
-A *plain* job has neither a limit key nor a share, and all others are *keyed*. A *survey* is the
-query that finds the *levels* with jobs, each of which is one priority of one queue.
-
 The pump remembers the levels of its last survey, and the last job that it claimed in each. The next
 claim starts behind that job, and so skips the dead versions of claimed rows. That also skips any
 job that is committed late, so each survey makes the pump forget these positions.

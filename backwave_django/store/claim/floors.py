@@ -4,10 +4,9 @@ PostgreSQL keeps the index entries of claimed jobs for as long as any older tran
 a read from the beginning of an index has to pass them all. A *floor* is a position below which a
 pump has seen no job.
 
-A *survey* asks which *levels* (one priority of one queue) have due jobs. It is *complete* if it
-ignores the floors. While complete surveys are slow, ``SurveyPace`` spaces them out. Each one sets
-the floors, and the reads in between start there. A pump with many queues does the same, and in
-between also leaves out the queues in which it expects nothing.
+A survey is *complete* if it ignores the floors. While complete surveys are slow, ``SurveyPace``
+spaces them out. Each one sets the floors, and the reads in between start there. A pump with many
+queues does the same, and in between also leaves out the queues in which it expects nothing.
 
 A job can appear below a floor, as that of a slow transaction does. To the claim, it looks as if it
 had been committed at the next complete survey. Limits must count every lease, so they use the
@@ -33,8 +32,7 @@ _SURVEYS_PER_MEASUREMENT: Final = 16
 class Lane(NamedTuple):
     """One range of an index: the plain jobs of a level, or its unshelved keyed jobs.
 
-    *Keyed* jobs have a limit key or a share, and *plain* jobs have neither. Blocked keyed jobs may
-    be *shelved*, which moves them out of their lane.
+    Shelving a keyed job moves it out of its lane.
     """
 
     queue: str

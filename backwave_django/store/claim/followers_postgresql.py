@@ -1,8 +1,7 @@
 """Fills up the batches of a claim, in one statement on PostgreSQL.
 
-With ``batch``, one *call* of a job function serves several jobs. The claim has already leased the
-first of them, the *leader*. This module leases the *followers*: the next waiting jobs of the call's
-*cohort*, which are those that equal the leader in the columns of ``Cohort``.
+The claim has already leased the leader of each call. This module leases the followers, which are
+the next waiting jobs of the call's ``Cohort``.
 
 ``store.claim.calls`` does the same for the other databases.
 """

@@ -1,7 +1,6 @@
 """How pumps learn of the free slots of kept limits, without measuring every full key.
 
-Under a *kept limit*, a job keeps its slot until it has finished, even while it waits. Such a job is
-a *keeper*. Its ``kept_key`` names the limit key, and claims count it under that key's *slot key*.
+``core.limits.kept`` explains keepers and slot keys.
 
 Running jobs can fill only so many keys, but waiting keepers can fill any number. So a keeper that
 has ended keeps its ``kept_key``, as a note that its slot is free. The first pump to see that note

@@ -1,7 +1,6 @@
 """Measures the time that one claim spends on housekeeping; see ``core.housekeeping``.
 
-*Housekeeping* rewrites batches of jobs that cannot start, so that later claims need not read past
-them. A busy pump rests in proportion to the measured time, so that this work delays few jobs.
+A busy pump rests in proportion to the measured time, so that this work delays few jobs.
 """
 
 import time

@@ -1,8 +1,6 @@
 """The SQL that reads scheduled jobs from each of the claim's indexes, in the index's order.
 
-*Keyed* jobs have a limit key or a share, and *plain* jobs have neither. A *shelf* is a number that
-sets a batch of blocked keyed jobs aside. The *parked* jobs, whose type is paused, have a shelf of
-their own. A *level* is one priority of one queue.
+Parked jobs have a shelf of their own.
 
 The constants below follow FROM. Each calls the table ``j``, and ends inside its WHERE clause.
 """

@@ -1,7 +1,7 @@
 """Leases due jobs on SQLite and MySQL, in several statements. ``postgresql.py`` needs only one.
 
-The claim has decided how many jobs to take from each *subqueue*, which has the jobs of one queue,
-priority, share and limit key. This module locks them, marks them as leased and inserts the leases.
+The claim has decided how many jobs to take from each subqueue. This module locks them, marks them
+as leased and inserts the leases.
 """
 
 from collections.abc import Mapping, Sequence

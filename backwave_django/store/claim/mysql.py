@@ -1,7 +1,7 @@
 """The claim's fast path on MySQL: lease jobs from the queues and priorities that just had some.
 
-This saves the *survey* of which priorities have due jobs, which costs several round trips here. It
-works only while all jobs are *plain*. A *keyed* job, with a limit key or a share, needs a search.
+This saves the survey, which costs several round trips here. It works only while all jobs are plain,
+because a keyed job needs a search.
 """
 
 from datetime import datetime

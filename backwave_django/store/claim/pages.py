@@ -1,8 +1,5 @@
 """The reads with which a claim discovers subqueues, a page at a time. None of them locks a row.
 
-*Keyed* jobs have a limit key or a share. Within a *level*, which is one priority of one queue,
-those with the same key and share form a *subqueue*. Blocked ones may be set aside on a *shelf*.
-
 A *page* is a run of consecutive keyed jobs in one index, and each read returns the oldest job of
 each subqueue in it. An *early* job is one that is not due yet. ``claimable`` has the parameters
 from ``claimable_parameters``, which say what job types the pump must skip.

@@ -1,11 +1,10 @@
 """The cheaper surveys that a pump makes between complete ones on PostgreSQL.
 
-A *survey* asks which *levels* (one priority of one queue) have due jobs. During a long transaction,
-a complete survey has to pass many dead index entries. A partial survey skips them: it starts each
-lane at its *floor*, a position below which the pump has seen no job.
+During a long transaction, a complete survey has to pass many dead index entries. A partial survey
+skips them, because it starts each lane at its floor.
 
-Each level has two *lanes*. One has its *plain* jobs, with neither a limit key nor a share. The
-other has its remaining, *keyed* jobs, except the blocked ones that are set aside on *shelves*.
+Each level has two *lanes*. One has its plain jobs. The other has its keyed jobs, except the shelved
+ones.
 
 ``survey.py`` calls ``try_read`` first. After a complete survey, it calls ``restart``.
 """

@@ -1,17 +1,15 @@
 """Paused job types in a claim: which types to skip, and which jobs to park or restore.
 
-To *park* a job is to postpone it to the end of its type's pause; see ``parking``. A pause is
-*active* while its job type is paused, and has *ended* after that. It is *unfinished* until it has
-ended and all its parked jobs have been restored.
+A pause is *active* while its job type is paused, and has *ended* after that. It is *unfinished*
+until it has ended and all its parked jobs have been restored.
 
 A claim does the work in this module only if its survey of the queues has found an unfinished pause.
 The claim reads a few pages of due jobs, from where the last claim stopped, and parks the paused
 ones. Parked jobs are read again if they come due because their pause was extended.
 
-A *level* is one priority of one queue. Its *keyed* jobs, which have a limit key or a share, are in
-another index than its *plain* ones, so each kind has its own scan. Blocked keyed jobs may have been
-set aside on numbered *shelves*, which are read only once. All of this counts as *housekeeping*, of
-which a busy pump may do only one batch per claim, or none.
+A level's keyed jobs are in another index than its plain ones, so each kind has its own scan.
+Shelves are read only once. All of this counts as housekeeping, of which a busy pump may do only one
+batch per claim, or none.
 """
 
 from collections.abc import Iterator, Sequence

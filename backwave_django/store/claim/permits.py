@@ -1,10 +1,9 @@
 """Grants the permits that jobs under a strict rate need just before their function is called.
 
-A strict rate has two *buckets*, which record recent starts. The claim counts a job in one when it
-leases the job, which is the job's *admission*. The other counts the call of the job's function. If
-a call comes much later than expected, its admission is *postponed* to match, so that the next job
-is not leased too early. An *application* is one job's request for a permit, and a *refund* takes
-back a start that was counted.
+A strict rate has two buckets; see ``core.limits.permits``. One counts the job's admission. The
+other counts the call of the job's function. If a call comes much later than expected, its admission
+is *postponed* to match, so that the next job is not leased too early. An *application* is one job's
+request for a permit.
 
 ``core.limits.permits`` makes the decisions. This module locks, reads and writes the buckets.
 """

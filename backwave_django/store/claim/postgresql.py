@@ -1,13 +1,11 @@
 """Leases and permits that take only one statement on PostgreSQL.
 
-A claim picks due jobs in one index range for each *subqueue*, which has the jobs of one queue,
-priority, share and limit key, and leases them. A job with a share or a limit key is *keyed*, and
-any other is *plain*. Each range begins at a *floor*, below which the pump expects only dead rows.
-A *level* is the jobs of one queue and priority. A *survey* finds the levels that have due jobs, and
-the *fast path* saves that statement by reusing the last survey.
+A claim picks due jobs in one index range for each subqueue, and leases them. Each range begins at a
+floor, below which the pump expects only dead rows. The *fast path* saves a statement by reusing the
+last survey.
 
 ``LIMIT`` is a parameter, so that claims of all sizes share one plan, which is made once: see
-``report/postgresql.py``. The end of the module updates the *buckets* that count a rate's use.
+``report/postgresql.py``. The end of the module updates the buckets of rates.
 """
 
 import json

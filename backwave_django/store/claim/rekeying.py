@@ -1,8 +1,8 @@
-"""The SQL for *rekeying*: giving a limit key to jobs that were enqueued before their type had one.
+"""The SQL for rekeying, which gives a limit key to jobs that are older than their type's limit.
 
 When a worker receives such a job, it reads the jobs that are queued behind it, computes their keys
 from their stored arguments, and saves those. ``pumps.attempts.rekeying`` does that with these
-functions. Jobs without a limit key (*plain*) and with one (*keyed*) are in different indexes.
+functions. Plain and keyed jobs are in different indexes.
 """
 
 from collections.abc import Mapping, Sequence

@@ -2,7 +2,7 @@
 
 On PostgreSQL, both share one commit if the outcomes are simple and the claim can take its fast
 path. Otherwise the report comes first. If it makes jobs due, other pumps are told only after this
-pump has claimed what it can. A *level* is a pair of queue and priority.
+pump has claimed what it can.
 """
 
 from collections.abc import Sequence

@@ -1,9 +1,7 @@
 """The rows of reservations; see ``core.limits.reservations``.
 
-Several *subqueues*, each with the jobs of one queue, priority, share and limit key, may compete for
-one limit. A *reservation* keeps the next start under that limit for a subqueue that would otherwise
-starve. The table also has a second kind of row, under a hashed key, whose ``used_at`` says when the
-jobs of one queue and limit key last started by a reservation.
+The table also has a second kind of row, under a hashed key, whose ``used_at`` says when the jobs of
+one queue and limit key last started by a reservation.
 
 A claim writes a row only while it has locked the row's key, so it never waits for another claim.
 """

@@ -1,10 +1,10 @@
 """Putting jobs on shelves and taking them off; see ``core.claim.queues``.
 
-If a full limit blocks 10,000 due jobs, each poll would have to read past them. So a claim *shelves*
-a batch of them: it writes a new number into their ``shelf`` column, which takes them out of the
-index range that polls read. They stay scheduled, and each pump reads a new shelf to learn of them.
+If a full limit blocks 10,000 due jobs, each poll would have to read past them. So a claim shelves a
+batch of them, by writing a new number into their ``shelf`` column. They stay scheduled, and each
+pump reads a new shelf to learn of them.
 
-A *level* is one priority of one queue. An *early* job is on a shelf although it is not due.
+An *early* job is on a shelf although it is not due.
 """
 
 from collections.abc import Mapping, Sequence

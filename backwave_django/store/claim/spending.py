@@ -1,7 +1,6 @@
 """The store's side of ``ctx.spend`` and ``ctx.throttle``, which use up the rate of a limit key.
 
-A rate allows a number of *tokens* in each period, and a key's *bucket* records how many are used
-up. This module locks the keys, reads their buckets, and saves them again. In between,
+This module locks the limit keys, reads their buckets, and saves them again. In between,
 ``core.limits.throttling`` works out the answer to each job's request.
 """
 

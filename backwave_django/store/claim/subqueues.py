@@ -1,9 +1,6 @@
 """The reads that find a level's subqueues, and the first jobs of each.
 
-A *level* is one priority of one queue, and a *subqueue* has its jobs with one limit key and one
-share. Jobs with neither are *plain*, and form one subqueue. All others are *keyed*, and if they are
-blocked, they may be *shelved*, which means set aside. On PostgreSQL, a read may begin at a *floor*,
-below which the pump has seen no job. None of these reads locks a row.
+On PostgreSQL, a read may begin at a floor. None of these reads locks a row.
 """
 
 from collections.abc import Mapping, Sequence

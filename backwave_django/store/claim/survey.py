@@ -1,9 +1,8 @@
 """The survey, with which a search begins: which queues and priorities have due jobs?
 
-The jobs of one queue and priority are a *level*. Its *keyed* jobs, which have a limit key or a
-share, are in another index than its *plain* ones, so they are read separately. Blocked jobs that
-are set aside on numbered *shelves* show only in their queue's last shelf number. Start reading at
-``survey``. It takes one statement, except on MySQL.
+A level's keyed jobs are in another index than its plain ones, so they are read separately. Shelved
+jobs show only in their queue's last shelf number. Start reading at ``survey``. It takes one
+statement, except on MySQL.
 
 The survey reads each index from its end. Claims leave dead entries at the beginning, which are slow
 to skip until the database has cleaned them up. If a level has no job, there is no way around them,

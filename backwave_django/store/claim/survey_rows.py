@@ -1,7 +1,6 @@
 """The row class and the SQL that ``survey`` and ``partial_survey`` share.
 
-A *survey* asks which queues and priorities have due jobs. *Keyed* jobs, which have a limit key or a
-share, get other rows than *plain* ones. A *shelf* is a numbered batch of blocked jobs, set aside.
+Keyed jobs get other rows than plain ones.
 """
 
 from collections.abc import Sequence

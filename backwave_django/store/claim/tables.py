@@ -1,13 +1,6 @@
 """The database as one claim sees it: each read and write that ``core.claim`` asks for.
 
-Most methods only pass the call on to another module of this package. Their terms are these:
-
-- A *survey* finds the *levels* that have jobs. A level is one priority of one queue.
-- A *subqueue* has a level's jobs with one limit key and one share. A job with either is *keyed*.
-- A *shelf* is a numbered batch of blocked jobs, which are set aside so that polls skip them.
-- To *park* a job is to postpone it until its type's pause ends, and to *restore* it undoes that.
-- A *floor* is a position below which the pump has seen no job, so that a read can begin there.
-- A *bucket* records the use of a rate. A *reservation* keeps a key's next start for starving jobs.
+Most methods only pass the call on to another module of this package.
 
 A lock on a limit key is separate from the rows of limits. So a key needs no row, and a claim never
 waits for an operator who changes a limit. A claim locks only the keys of the jobs that it plans to

@@ -1,8 +1,8 @@
 """Ends jobs outside a report, as when they are cancelled or miss their deadline.
 
-This writes the job's row, its outcome and its *follow-ups*, such as its observers. It does not
-*settle* the job's children, which means scheduling or cancelling them, because settling itself ends
-jobs. So call ``settling`` instead, unless the job cannot have a child that still waits for it.
+This writes the job's row, its outcome and its follow-ups, such as its observers. It does not settle
+the job's children, because settling itself ends jobs. So call ``settling`` instead, unless the job
+cannot have a child that still waits for it.
 """
 
 from collections.abc import Mapping

@@ -5,8 +5,6 @@ deadline has passed, no pump can run it, or the database refuses its output.
 
 The check-in of a scheduled run opens when its job is inserted, and closes when the job ends. Each
 of these commits exactly once, whereas a job may have any number of attempts, or none.
-
-A *check-in* is Sentry's record of one run of a monitored schedule.
 """
 
 from collections.abc import Iterable

@@ -1,8 +1,8 @@
 """The settle queue: the parents whose children a sweep must update, once they have ended.
 
-To *settle* a parent is to schedule or cancel its children. Usually the transaction that ends the
-parent does that, or one right after it. The queue covers the cases in which that may not happen: a
-child is locked or not yet committed, there are too many children, or the pump dies.
+Usually the transaction that ends a parent settles it, or one right after it does. The queue covers
+the cases in which that may not happen: a child is locked or not yet committed, there are too many
+children, or the pump dies.
 """
 
 from collections.abc import Mapping, Sequence

@@ -1,11 +1,10 @@
 """Settling: when a parent ends, its children stop waiting for it.
 
-An *edge* is a row of ``Dependency``, and is *open* while the child waits for that parent. Each edge
-from an ended parent is marked as settled, once, and lowers its child's ``pending_parents``. At
-zero, the child is scheduled. A child that needed a success, and got none, is cancelled.
+Each edge from an ended parent is settled once, and lowers its child's ``pending_parents``. At zero,
+the child is scheduled. A child that needed a success, and got none, is cancelled.
 
 One transaction settles a limited number of edges, and skips locked children. If edges remain, their
-parent goes into the *settle queue*, and this process's pumps are asked to sweep early.
+parent goes into the settle queue, and this process's pumps are asked to sweep early.
 """
 
 from collections import Counter

@@ -1,10 +1,10 @@
 """The steps of the settle sweep, which finds the children that no report has settled.
 
-To *settle* a parent is to schedule or cancel its children. The *settle queue* lists the parents for
-which that may still be needed. Many of them have not ended yet, so the queue can be long, and a
-sweep does not read all of it. Whoever leaves children unsettled adds a new row, and each sweep
-reads the rows that are new to its session. It also continues a scan over the older ones. That finds
-rows that were committed late, and those of parents that ended while another child was being linked.
+The settle queue lists the parents that may still need settling. Many of them have not ended yet, so
+the queue can be long, and a sweep does not read all of it. Whoever leaves children unsettled adds a
+new row, and each sweep reads the rows that are new to its session. It also continues a scan over
+the older ones. That finds rows that were committed late, and those of parents that ended while
+another child was being linked.
 """
 
 from collections.abc import Iterator

@@ -5,10 +5,9 @@ arrived, or the other jobs may have ended, while it was still running. So the re
 module, with the job locked. Its own statement cannot do this, because it does not see the events
 and edges that were committed between its start and its locks.
 
-A job *gathers* other jobs, its *parts*, with ``ctx.gather``. It has an *edge*, a row of
-``Dependency``, to each of them, which is *open* until that part has ended. A job that waits for
-nothing else becomes ``awaiting``, like any child of unfinished parents. One that has other waits
-too stays scheduled, and its ``Wait.part`` names the part whose end wakes it.
+A gatherer has an edge to each of its parts, which is open until that part has ended. A job that
+waits for nothing else becomes ``awaiting``, like any child of unfinished parents. One that has
+other waits too stays scheduled, and its ``Wait.part`` names the part whose end wakes it.
 """
 
 from collections.abc import Collection, Mapping, Sequence

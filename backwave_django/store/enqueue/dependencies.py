@@ -1,17 +1,15 @@
 """Enqueueing jobs with unique keys and parents: keys first, then edges and initial states.
 
-An *edge* is a row of ``Dependency``. It is *open* while the child waits for that parent, and
-*settled* after that. A job's ``pending_parents`` counts its open edges.
+A job's ``pending_parents`` counts its open edges.
 
-A new job is a *duplicate* if another job, the key's *holder*, has its unique key. A duplicate is
-not stored, so its children wait for the holder instead.
+A duplicate is not stored, so its children wait for the holder of its unique key instead.
 
 An edge's ``kind`` says where the parent comes from:
 
 - NULL: the caller has named it.
 - ``inherited``: it is the parent of a duplicate that the caller has named.
 - ``line``: it is the job ahead in a line.
-- ``gather``: it is a *part*, a job that the running child waits for with ``ctx.gather``.
+- ``gather``: it is a part, which the running child waits for with ``ctx.gather``.
 """
 
 from collections.abc import Iterable, Mapping, Sequence

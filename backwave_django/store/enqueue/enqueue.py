@@ -3,7 +3,7 @@
 An enqueue that needs several statements gets its savepoint here. If it loses a race for a unique
 key, it is rolled back as a whole, which releases its locks, and starts again.
 
-This module only chooses the path for a batch. A unique key's *holder* is the job that has it.
+This module only chooses the path for a batch.
 """
 
 from collections.abc import Callable, Sequence

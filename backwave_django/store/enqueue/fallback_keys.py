@@ -5,9 +5,9 @@ be undone, so raising would lose the work. The job gets a *fallback key* instead
 type to its key. Every enqueue also looks for a job with the fallback key. So later jobs of that
 type are still deduplicated, even once the original key is free.
 
-A key's *holder* is the job that has it. If the new job is meant to replace the holder, its fallback
-key includes its owner too. If its policy drops duplicates instead, the key says that the work must
-not be done twice, so a second owner's enqueue still raises.
+If the new job is meant to replace the key's holder, its fallback key includes its owner too. If its
+policy drops duplicates instead, the key says that the work must not be done twice, so a second
+owner's enqueue still raises.
 """
 
 from typing import Final

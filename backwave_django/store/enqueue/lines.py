@@ -1,9 +1,9 @@
 """Lines: the jobs of one unique key that run one after the other, and debounced jobs.
 
-A key's *holder* is the unfinished job that has it in the column ``unique_live``. A new job takes
-the key from the holder, and waits for that job. So the last job in line always holds the key. The
-holder's row stays locked until the enqueue commits. Meanwhile the holder can neither start nor end,
-and the next enqueue waits: the line has the order of the commits.
+In a line, the holder is the unfinished job that has the key in the column ``unique_live``. A new
+job takes the key from the holder, and waits for that job. So the last job in line always holds the
+key. The holder's row stays locked until the enqueue commits. Meanwhile the holder can neither start
+nor end, and the next enqueue waits: the line has the order of the commits.
 
 The key itself is not locked, because PostgreSQL can hold only a few thousand advisory locks.
 

@@ -1,11 +1,11 @@
 """Unique keys and owners: no work may be lost because its job was merged with another.
 
-A duplicate is dropped because the key's *holder*, the job that already has it, does the same work.
-But closing the holder's owner cancels the holder, and the duplicate's work with it. Hence:
+A duplicate is dropped because the key's holder does the same work. But closing the holder's owner
+cancels the holder, and the duplicate's work with it. Hence:
 
 - An enqueue is refused if its key's holder belongs to another owner, and has not succeeded.
-- A job with ``even_if_closed=True`` is *marked*, and survives a closing. When two jobs of one
-  owner are merged, the one that remains gets the mark of the other.
+- A marked job survives a closing. When two jobs of one owner are merged, the one that remains gets
+  the mark of the other.
 """
 
 from collections.abc import Sequence

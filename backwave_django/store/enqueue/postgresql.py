@@ -4,9 +4,8 @@ They are a single job whose key blocks duplicates, and a single debounced job. T
 same steps as ``unique_keys`` and ``lines``, and their last row is the result. In a case that they
 do not cover, they return no row and leave neither a change nor a lock. The general path then runs.
 
-A *script* is several statements in one query; see ``store.sql.scripts``. A key's *holder* is the
-job that has it. A *debounced* job overwrites the waiting job with its key, and postpones it by the
-period ``quiet``.
+A *script* is several statements in one query; see ``store.sql.scripts``. A debounced job postpones
+the waiting job with its key by the period ``quiet``.
 
 The scripts need the ``DELETE`` privilege. Without it, the server refuses and logs the first one,
 with the job's arguments, and the process then keeps to the general path. That path needs ``DELETE``

@@ -1,9 +1,9 @@
 """Unique keys at enqueue: which job holds a key, which gets it, and which is replaced.
 
-A key's *holder* is the job that has it: an unfinished job, or under some policies an ended one. An
-enqueue first reads the holders of its keys. It then takes a key by inserting a job with that key
-in ``unique_live``, a unique column. If an unfinished job has the key, the insert does nothing. If
-an uncommitted job has it, the insert waits. When the holders turn out to have changed, the enqueue
+The holder of a key is an unfinished job, or under some policies an ended one. An enqueue first
+reads the holders of its keys. It then takes a key by inserting a job with that key in
+``unique_live``, a unique column. If an unfinished job has the key, the insert does nothing. If an
+uncommitted job has it, the insert waits. When the holders turn out to have changed, the enqueue
 uses the new holder, or rolls back and reads again. ``_deduplicate_and_insert`` has these steps.
 
 A new job is a *duplicate* if a holder blocks its key. The enqueue then returns the holder instead.
@@ -32,7 +32,7 @@ order. A second try must therefore release all locks of the first. Two deadlocks
   deadlock.
 
 A *stopping* holder is running, but was asked to stop. A new job may take its key, and then waits
-for it as its *successor*. The two form a *line*, so even a job under ``replace`` can be in one. In
+for it as its *successor*. The two form a line, so even a job under ``replace`` can be in one. In
 names, ``live`` means the unfinished holders.
 """
 
@@ -233,8 +233,8 @@ def _deduplicate_and_insert(
     # lock. Step 3 locks the remaining keys.
     locked_keys = database.lock_unique_key_holders(executor, keys_to_replace, started=False)
     # An earlier job may have found its key held by another type or owner, when it was too late to
-    # raise. It then got a *fallback key*, which adds its type to the key: see ``fallback_keys.py``.
-    # To find such jobs too, look up a copy of each new job under each of its fallback keys.
+    # raise. It then got a fallback key: see ``fallback_keys.py``. To find such jobs too, look up a
+    # copy of each new job under each of its fallback keys.
     fallback_copies = [
         replace(job, unique_key=key) for job in jobs for key in list_fallback_keys(job)
     ]
@@ -325,8 +325,8 @@ def _plan_batch(
             holder = ended.get((key, policy))
         elif policy is IfDuplicate.REPLACE and holder.is_replaceable and holder.id not in protected:
             plan.replaced.add(holder.id)
-            # A holder with ``even_if_closed=True`` is *marked*, which exempts it from the closing
-            # of its owner. The job that does its work instead must keep that exemption.
+            # A marked holder is exempt from the closing of its owner. The job that does its work
+            # instead must keep that exemption.
             new = take_over_mark(job, exemption=holder.exemption)
             holder = None
         if holder is None:

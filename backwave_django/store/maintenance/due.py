@@ -1,8 +1,8 @@
 """One query that tells all of a pump's sweeps whether they have anything to do.
 
-The sweeps run right after each other, and mostly find nothing. So the first one runs the query,
-and the others reuse its result. That result also says when a schedule is next due, and when pumps
-must next *visit* a closed owner, to stop or erase its jobs.
+The sweeps run right after each other, and mostly find nothing. So the first one runs the query, and
+the others reuse its result. That result also says when a schedule is next due, and when pumps must
+next visit a closed owner.
 """
 
 from datetime import datetime, timedelta

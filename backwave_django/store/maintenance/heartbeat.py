@@ -3,8 +3,8 @@
 A heartbeat never waits for a lock. A lease that another transaction has locked is reported as
 busy. If an operator has locked the pump's own row, the next heartbeat writes it.
 
-A pump's *peers* are the other healthy pumps with the same queues. A stopping pump holds a *shutdown
-lock*, which shows other pumps that its process is still alive; see ``shutdown_locks``.
+A pump's *peers* are the other healthy pumps with the same queues. A stopping pump also holds its
+shutdown lock; see ``shutdown_locks``.
 """
 
 from collections.abc import Callable, Collection, Iterator, Mapping

@@ -1,8 +1,8 @@
 """The sweep for pumps that were killed while stopping; see ``core.lifecycle.shutdowns``.
 
-A stopping pump holds a *shutdown lock*, which the server frees when the pump's process dies. If the
-lock is free and the heartbeats have ceased, other pumps end its leases before they expire. The pump
-may still be alive, so ``at_most_once`` and exclusive jobs keep theirs.
+The server frees the shutdown lock of a stopping pump when its process dies. If the lock is free and
+the heartbeats have ceased, other pumps end its leases before they expire. The pump may still be
+alive, so ``at_most_once`` and exclusive jobs keep theirs.
 """
 
 from datetime import datetime

@@ -1,7 +1,7 @@
 """The settle sweep, which updates waiting children and ends overdue jobs in one transaction.
 
-To *settle* an ended parent is to schedule or cancel its children. Reports usually do that. The
-sweep finds the rest in the ``SettleQueue`` table, and by looking for parents that were deleted.
+Reports usually settle the parents that they end. The sweep finds the rest in the ``SettleQueue``
+table, and by looking for parents that were deleted.
 """
 
 from datetime import datetime

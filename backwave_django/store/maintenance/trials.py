@@ -1,8 +1,8 @@
 """Records in their leases which suspects wait for a trial, and starts those that may begin.
 
-A *suspect* may have killed a worker, and its next attempt is its *trial*. Few trials run at once,
-so a claimed suspect may have to wait. Its lease says so, and a death meanwhile is not its loss. By
-the time that it starts, a pause or a hold may forbid that. ``core.lifecycle.trials`` has the rules.
+Few trials run at once, so a claimed suspect may have to wait. Its lease says so, and a death
+meanwhile is not its loss. By the time that it starts, a pause or a hold may forbid that.
+``core.lifecycle.trials`` has the rules.
 
 A *container* is a host name together with a namespace of process IDs. The other pumps in a pump's
 container are its *neighbours*. They share its memory, so some trials must not overlap with theirs.

@@ -1,7 +1,6 @@
 """Operator actions on limits by key, on holds, and on windows of queues.
 
-A *hold* keeps the jobs of a limit key from starting for a while. An *outage* is a series of holds
-because a vendor is down. ``core.limits.holds`` has the rules for both.
+``core.limits.holds`` has the rules for holds and outages.
 
 The ``source`` of a limit's row tells a limit on one key from a limit on a pattern of keys.
 """

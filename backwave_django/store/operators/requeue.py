@@ -1,8 +1,7 @@
 """Requeues ended jobs that did not succeed, with the dependents that their failure cancelled.
 
-An *edge* is a row of ``Dependency``. The *named* jobs are those that the operator has asked for, as
-opposed to their dependents. A unique key's *holder* is the unfinished job that has it. A
-workflow is *sealed* once it was cancelled or restarted, and its jobs are then refused.
+The *named* jobs are those that the operator has asked for, as opposed to their dependents. The jobs
+of a sealed workflow are refused.
 
 ``requeue`` locks the jobs, and passes them to a ``Requeuer`` one by one, parents first.
 """

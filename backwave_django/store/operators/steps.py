@@ -1,8 +1,7 @@
 """Actions on the steps of a job: send an event, end a wait, delete steps and events.
 
 Steps, waits and events are all rows of ``Checkpoint``, whose names show their kinds. A wait for an
-event has one row with its deadline, and the event itself is a second row, with ``run`` 0. A
-*snapshot* is a row that records how the parts of a ``ctx.gather()`` had ended.
+event has one row with its deadline, and the event itself is a second row, with ``run`` 0.
 """
 
 import json

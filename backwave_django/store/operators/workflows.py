@@ -1,10 +1,8 @@
 """Workflows: their insertion, and operator actions on a whole workflow.
 
 A *retry* requeues jobs of the workflow itself. A *restart* enqueues a copy of the whole workflow.
-The *members* are the workflow's jobs, and an *edge* is a row of ``Dependency``.
 
-A cancellation or a restart *seals* the workflow, so that its jobs cannot be requeued one by one. A
-retry *lifts* the seal of a cancellation. ``core.lifecycle.workflow_seals`` has the rules.
+``core.lifecycle.workflow_seals`` has the rules for sealing a workflow, and for lifting its seal.
 """
 
 import json

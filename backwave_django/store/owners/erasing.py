@@ -3,9 +3,8 @@
 Pumps erase a closed owner in stages, one page of rows per transaction. Each public function handles
 one page, and returns the owner's new row, or ``None`` if its stage has no more rows.
 
-An *obstacle* is a reason why the erasure cannot be completed yet, and is noted in the owner's row.
-A *marked* job has ``even_if_closed=True``. If one has failed, no job is deleted, because its
-requeue may need any of them.
+An obstacle to the erasure is noted in the owner's row. If a marked job has failed, no job is
+deleted, because its requeue may need any of them.
 """
 
 from collections import Counter

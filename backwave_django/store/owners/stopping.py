@@ -1,8 +1,8 @@
 """Stops the unfinished jobs of a closed owner, one page per transaction.
 
-This is the first stage of a pump's *visit* to that owner. Each function returns the owner's new
-row, with how far the visit has got, and any *obstacle* that keeps it from being complete. A job
-with an ``exemption``, such as ``even_if_closed=True``, is left to run.
+This is the first stage of a pump's visit to that owner. Each function returns the owner's new row,
+with how far the visit has got, and any obstacle that keeps it from being complete. A job with an
+``exemption``, such as ``even_if_closed=True``, is left to run.
 """
 
 from datetime import datetime

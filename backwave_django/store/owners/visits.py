@@ -1,6 +1,6 @@
 """One step of the visit to a closed owner, in a transaction of its own.
 
-Closing an owner only writes a row. Pumps then *visit* the owner in their sweeps, to stop its jobs
+Closing an owner only writes a row. Pumps then visit the owner in their sweeps, to stop its jobs
 and, once an erasure is due, delete them. A visit passes through the stages below, and each *step*
 handles one page of rows. The owner's row has the position, so any pump can take the next step.
 """

@@ -1,7 +1,7 @@
 """Says how to filter and sort each list of jobs, so that an index serves it without sorting.
 
-A list is shown as one or more *segments*, each read from one index; see ``pagination``. The
-scheduled jobs need two, because those with and without a limit key are in different indexes.
+A list is shown as one or more segments; see ``pagination``. The scheduled jobs need two, because
+those with and without a limit key are in different indexes.
 """
 
 from collections.abc import Iterable, Sequence

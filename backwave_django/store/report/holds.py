@@ -1,8 +1,8 @@
 """Stores the holds that attempts have asked for; see ``core.limits.holds``.
 
-A limit key has one row, with the end of its longest hold. An *outage* is a series of holds because
-a vendor is down, and the row has its times too. The outcomes that wait for the end of an outage get
-its key, so that an operator who lifts the hold can make their jobs due.
+A limit key has one row, with the end of its longest hold. The row also has the times of the key's
+outage. The outcomes that wait for the end of an outage get its key, so that an operator who lifts
+the hold can make their jobs due.
 """
 
 from collections.abc import Sequence

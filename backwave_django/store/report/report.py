@@ -12,8 +12,8 @@ A batch passes through these functions, each of which calls the next:
 3. ``record_and_update_dependents`` settles the jobs' children afterwards. An atomic job's report
    begins here.
 4. ``_record_outcomes_and_follow_ups`` adds what must commit with the outcomes: holds, observers,
-   the new arguments of a Celery retry (its *next call*), the end of waits that are already over,
-   and the cancellation of closed owners' jobs.
+   the next call of a Celery retry, the end of waits that are already over, and the cancellation of
+   closed owners' jobs.
 5. The database's ``apply_outcomes`` writes the jobs and their history, and deletes the leases.
 """
 

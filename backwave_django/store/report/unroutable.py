@@ -1,7 +1,6 @@
 """Unroutable jobs: which pumps may claim them next, and when they are quarantined.
 
-A job is *unroutable* if the pump that has claimed it does not know its type or version, or cannot
-decode its arguments. ``unroutable_since`` is when that first happened.
+``unroutable_since`` is when a job was first found to be unroutable.
 """
 
 from collections.abc import Sequence

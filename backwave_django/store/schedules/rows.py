@@ -1,8 +1,8 @@
 """Reads, locks and writes the rows of schedules. ``core.schedules`` decides how they change.
 
-A schedule is *active* if it is enabled and not retired, and it is *retired* once the code no longer
-declares it. Its ``shape`` is empty unless code has saved it at run time. Its ``owner`` says whose
-code has stored it, while ``job_owner`` is the owner of its jobs.
+A schedule is *active* if it is enabled and not retired. Its ``shape`` is empty unless code has
+saved it at run time. Its ``owner`` says whose code has stored it, while ``job_owner`` is the owner
+of its jobs.
 """
 
 from collections.abc import Iterable, Sequence

@@ -3,8 +3,8 @@
 A transaction locks the row of a schedule to enqueue a run or to trigger it. Under that lock, a
 decision applies only if the row is still as it was seen, and no scheduled time gets a second job.
 
-Here, a *run* is one scheduled time of a schedule. A *decision* is the driver's verdict on a due
-schedule: which time to enqueue, if any, and which times to skip.
+A *decision* is the driver's verdict on a due schedule: which time to enqueue, if any, and which
+times to skip.
 """
 
 from collections import defaultdict

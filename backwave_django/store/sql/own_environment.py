@@ -5,8 +5,7 @@ not. But it adds a table's primary key only after its rows, which tells a databa
 from one whose name is still to come. ``mysqldump`` writes the environment before the jobs, and
 SQLite's file is copied as a whole.
 
-An *environment* is the name in ``BACKWAVE["ENVIRONMENT"]``, which the database stores too; see
-``store.environment``.
+``store.environment`` explains environments.
 """
 
 from typing import Final

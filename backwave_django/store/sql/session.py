@@ -1,9 +1,7 @@
 """The session that every store method works with: one connection, and its cached state.
 
-``BackendOperations`` is the interface of ``session.database``. Its methods for claims use these
-terms: a *subqueue* has the jobs of one queue, priority, share and limit key, and a *plain* job has
-neither a share nor a limit key. A *survey* asks which queues and priorities have due jobs. A
-*bucket* records how much of a limit key's rate is used up.
+``BackendOperations`` is the interface of ``session.database``. ``store.claim`` explains the terms
+of its methods for claims.
 """
 
 from abc import ABC, abstractmethod

@@ -8,4 +8,7 @@ twice would change values such as a hashed password, reject a date that is no lo
 and reject the responses of API clients, which are built without validation. Instead, each field is
 stored with a checksum of its annotation. If a deploy has changed that annotation, ``fitting``
 checks the value against it. The input of upcasts and operators goes through ``conversion``.
+
+*Plain data* is any other value, such as a dict. A *note* is a remark about a conversion for the
+person who caused it, and does not stop the conversion.
 """

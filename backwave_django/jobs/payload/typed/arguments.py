@@ -2,9 +2,6 @@
 
 This applies ``dump`` and ``load`` to each argument, with the annotation of its parameter.
 
-A *typed value* is a dataclass, an enum member or a Pydantic or msgspec model, and *plain data* is
-anything else, such as a dict. *Notes* are remarks about a conversion for the person who caused it.
-
 An upcast or an operator edits arguments as plain data. ``_apply_edits`` then compares the result
 with the stored arguments, so that objects keep their classes, and only changes are converted.
 A parameter called ``where`` describes an argument for messages, as in "argument 'order'".

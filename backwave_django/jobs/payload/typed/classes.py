@@ -3,9 +3,6 @@
 A stored value names its class by a *path*, such as ``shop.orders:Address``. Importing a module runs
 its code, so a path is imported only from an installed app or from ``VALUE_MODULES``. Any other
 class must be a standard one, or appear in the annotations of a job.
-
-A *typed value* is an instance that is stored with its class: a dataclass, an enum member, a msgspec
-struct, or a Pydantic model or secret.
 """
 
 import re

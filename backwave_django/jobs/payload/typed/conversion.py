@@ -3,8 +3,7 @@
 Unions and containers are taken apart here, because msgspec supports no unions of dataclasses. Each
 Pydantic class goes to Pydantic as a whole, and msgspec gets what remains.
 
-A *typed* class is a dataclass, an enum, a msgspec struct or a Pydantic model. Anything else is
-*plain*. *Typed in* is unrelated: it means that a person has entered the value, as in the admin.
+A value is *typed in* if a person has entered it, as in the admin.
 
 A number in the input may be a ``WrittenFloat``, which remembers its digits in case it is meant as a
 ``Decimal``. Wherever data is kept unconverted, ``drop_digits`` turns those into plain floats.

@@ -1,10 +1,10 @@
 """Replaces the typed values in a value with ``StoredObject``, or refuses them.
 
-A *typed value* is a dataclass, an enum member or a Pydantic or msgspec model. The JSON codec cannot
-write one, but it can write a ``StoredObject``, which has the path of the class and the content.
+The JSON codec cannot write a typed value, but it can write a ``StoredObject``, which has the path
+of the class and the content.
 
-A *layout* describes the fields of such a class. Each field is stored with a checksum of its
-annotation, which shows ``load`` whether a deploy has changed that annotation.
+Each field is stored with a checksum of its annotation, which shows ``load`` whether a deploy has
+changed that annotation.
 """
 
 from collections import deque

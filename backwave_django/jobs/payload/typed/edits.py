@@ -2,10 +2,9 @@
 
 Whatever an edit leaves alone keeps its class and its value.
 
-A *typed value* is a dataclass, an enum member or a model, which is stored as a ``StoredObject``, or
-*object* for short. ``to_plain`` turns objects into dicts. After the edit, ``apply_edit`` compares
-the result with the original, and wraps its parts in ``Edited``, ``Rebuilt`` and ``Replaceable``.
-These tell ``load`` what to do with each part.
+Here, *object* is short for ``StoredObject``. ``to_plain`` turns objects into dicts. After the edit,
+``apply_edit`` compares the result with the original, and wraps its parts in ``Edited``, ``Rebuilt``
+and ``Replaceable``. These tell ``load`` what to do with each part.
 """
 
 from collections.abc import Callable

@@ -2,7 +2,7 @@
 
 Such JSON comes from an operator or an upcast. Pydantic and msgspec drop unknown keys silently, so a
 misspelt field would go unnoticed. The admin also shows each object with a ``"$class"`` key, which
-must be removed again. A *note* is a remark for the operator that does not stop the conversion.
+must be removed again.
 """
 
 from collections.abc import Iterator

@@ -1,9 +1,7 @@
 """Turns each ``StoredObject`` in a decoded value into an instance of its class as it is now.
 
-A ``StoredObject`` is a dataclass, an enum member or a model as it is stored: the path of its class,
-and its content. A *layout* describes the fields of a class. Each field was stored with a *checksum*
-of its annotation. A field whose checksum is missing has either been changed by a deploy, and must
-be *fitted* to its new annotation, or has a custom type that Pydantic serialized.
+A stored field whose checksum is missing has either been changed by a deploy, and must be *fitted*
+to its new annotation, or has a custom type that Pydantic serialized.
 
 If an upcast or an operator has edited the value, ``edits`` has wrapped its parts:
 

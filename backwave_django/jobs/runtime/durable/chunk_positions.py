@@ -1,7 +1,7 @@
 """The position that ``ctx.chunks()`` saves after each chunk, and the digest that goes with it.
 
 A position is ``{"after": last_pk}`` for a queryset, and ``{"rows": count}`` for any other source.
-The *digest* lets a later attempt check that it has the same source. It is a checksum of the
+Its digest lets a later attempt check that it has the same source. That is a checksum of the
 finished rows, or of a queryset's filters. As an ``IntWithMetadata``, it can carry a dict of further
 data, its ``note``.
 """

@@ -1,9 +1,8 @@
 """``ctx.chunks()``: rows in chunks, each of which is committed with the position after it.
 
-A *position* records how far a loop has got, so that a later attempt can resume there. Each loop has
-its own. It is saved with a *digest*, a checksum of the source, which shows whether a later attempt
-passes the same rows. So a loop either gives each row once across all attempts, or raises before its
-first chunk.
+Each loop has its own position, at which a later attempt resumes. It is saved with a *digest*, a
+checksum of the source, which shows whether a later attempt passes the same rows. So a loop either
+gives each row once across all attempts, or raises before its first chunk.
 
 The end of a loop is recorded with the next step or position that the job saves. From then on, the
 loop gives no more rows, even if its source has new ones.

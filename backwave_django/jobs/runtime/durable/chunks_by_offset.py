@@ -1,7 +1,7 @@
 """Reads any iterable in chunks, and resumes it by counting the finished rows.
 
-That is safe only if those rows are the same in each attempt. So ``ctx.chunks()`` saves a *digest*,
-which is a checksum of the finished rows, and compares it with the rows that a later attempt skips.
+That is safe only if those rows are the same in each attempt. So ``ctx.chunks()`` saves a digest of
+the finished rows, and compares it with the rows that a later attempt skips.
 
 A *scalar* row, such as a number or a saved model instance, identifies itself. A *compound* row,
 such as a tuple or a dict, needs a digest per field. Those are kept in the ``note``, a dict that is

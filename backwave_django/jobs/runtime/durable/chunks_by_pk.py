@@ -1,8 +1,8 @@
 """Reads a queryset in chunks, and resumes it after the last finished primary key.
 
 This is how ``ctx.chunks()`` reads a *pageable* queryset, which is one that can be read in the order
-of its primary key. Each chunk comes with the *position* to save after it. That has the last primary
-key, and a *digest*: a checksum of the queryset's filters, with the number of rows read so far.
+of its primary key. Each chunk comes with the position to save after it. That has the last primary
+key, and a digest of the queryset's filters, with the number of rows read so far.
 """
 
 from collections.abc import Sequence

@@ -1,8 +1,7 @@
 """The steps of an async job, which may run concurrently in several tasks.
 
-A *step* is a remembered call or a wait. After a wait, the job function is *replayed* from the top,
-and its steps must finish in the same order as before. Otherwise a race between two events, for
-example, could have another winner.
+In a replay, the steps of a job function must finish in the same order as before. Otherwise a race
+between two events, for example, could have another winner.
 
 So a step that cannot continue yet suspends, or *parks*, its task. The ``StepScheduler`` lets one
 parked task continue at a time, and waits until the other tasks have *settled*, which means that

@@ -1,8 +1,8 @@
 """Checks that ``chunks()`` gets the same rows again, if they are compound, such as tuples or dicts.
 
 A loop resumes by skipping as many rows as it has finished. To check that these are still the same
-rows, it saves *digests*, which are checksums of their values. They are kept in a dict, the *note*,
-that goes with the loop's saved position.
+rows, it saves digests of their values. They are kept in a dict, the *note*, that goes with the
+loop's saved position.
 
 A changed value may mean that somebody has corrected a row, or that the rows have *moved* to other
 offsets. Nothing in the rows tells these apart, so a loop resumes only if no value has changed, or

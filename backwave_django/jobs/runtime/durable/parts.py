@@ -1,7 +1,7 @@
-"""The jobs of a ``ctx.gather``, which are called its parts.
+"""The parts of a ``ctx.gather``.
 
-This module builds these jobs, and saves a *snapshot* of how they ended. After each wait, the
-gathering function is *replayed* from the top, and the snapshot gives it the same results again.
+This module builds these jobs, and saves a snapshot of how they ended. In each replay, the snapshot
+gives the gathering function the same results again.
 
 A replay enqueues no parts, so it does not read the gather's ``calls``. That matters if several
 gathers share an iterator, which ``consume_islices_on_replay`` and ``find_source_iterators`` handle.

@@ -1,11 +1,11 @@
 """Waits that free their worker: for a time, for an event, and for other jobs.
 
 These are ``ctx.snooze``, ``ctx.wait_for`` and ``ctx.gather``. A wait saves what it waits for in a
-``Checkpoint`` row, and ends the attempt by raising ``Suspended``. The next attempt *replays* the
-function from the top, and finds each wait by its name, with its original end time or jobs.
+``Checkpoint`` row, and ends the attempt by raising ``Suspended``. The next attempt finds each wait
+by its name, with its original end time or jobs.
 
 A ``begin_*`` method returns a ``PendingWait``. If that is over, ``get_result_or_raise`` gives its
-result, and otherwise ``suspend`` ends the attempt. The jobs of a gather are its *parts*.
+result, and otherwise ``suspend`` ends the attempt.
 
 Reaching a new wait counts as progress of the job, so it is saved with ``differs=True``. All other
 rows here are bookkeeping. To overwrite a row, a checkpoint must have that row's count of ``saves``.

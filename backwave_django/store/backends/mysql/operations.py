@@ -8,8 +8,8 @@ The lock on that row stays until the transaction ends.
 The unique index on the jobs cannot do this alone. It locks the gaps around a key too, which would
 block other enqueues until the caller's transaction ends.
 
-A unique key's *holder* is the job that has the key in ``unique_live``. A transaction that has
-locked the holder may give the key to another job, without locking the key itself.
+A transaction that has locked the holder of a unique key may give the key to another job, without
+locking the key itself.
 """
 
 from collections.abc import Collection, Mapping, Sequence

@@ -1,7 +1,7 @@
 """Chooses the oldest jobs for a batch of the purge, and remembers where the next one starts.
 
-A *target* is the jobs of one state and queue that ended before its ``cutoff``. Such a job is a
-*candidate* once its children and its workflow have ended, unless it is a schedule's last success.
+Each target here is the jobs of one state and queue that ended before its ``cutoff``. Such a job is
+a *candidate* once its children and its workflow have ended, unless it is a schedule's last success.
 """
 
 from collections.abc import Sequence

@@ -42,7 +42,7 @@ def purge(session: Session, *, limit: int, now: datetime) -> SweepResult:
 def _find_or_reuse_targets(
     session: Session, *, now: datetime
 ) -> tuple[list[PurgeTarget], datetime]:
-    """Return the kinds of rows that have anything to purge (*targets*), and the time.
+    """Return the targets that have anything to purge, and the time.
 
     In the middle of a backlog, reuse the last targets if dead rows make reads slow. A new search
     would have to read past all the jobs that were just deleted.
