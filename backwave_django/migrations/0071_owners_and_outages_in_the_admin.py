@@ -1,9 +1,12 @@
 from django.db import migrations, models
 
+from backwave_django.migrations._columns import AddFieldSeparately
+
 
 class Migration(migrations.Migration):
     """The permissions for owners, the outage of an attempt, and a cancellation before a restart."""
 
+    atomic = False
     dependencies = [("backwave", "0070_index_of_batches")]
 
     operations = [
@@ -17,6 +20,6 @@ class Migration(migrations.Migration):
                 ],
             },
         ),
-        migrations.AddField("outcome", "outage_key", models.CharField(max_length=200, null=True)),
-        migrations.AddField("workflow", "was_cancelled", models.BooleanField(null=True)),
+        AddFieldSeparately("outcome", "outage_key", models.CharField(max_length=200, null=True)),
+        AddFieldSeparately("workflow", "was_cancelled", models.BooleanField(null=True)),
     ]

@@ -12,7 +12,6 @@ from backwave_django.models import Job, Outcome, Pump, Workflow
 from tests.release.formats.archives import PREVIOUS_RELEASE, unpack
 from tests.release.formats.record import HERE
 from tests.release.processes.faults.servers import fetch
-from tests.release.processes.processes import ProcessRunner
 from tests.support.paths import ROOT
 
 #: Enqueues until the file in its argument exists, and then prints how many jobs it has enqueued.
@@ -66,16 +65,6 @@ index.enqueue_many([([number],) for number in range(600)])
 
 def succeeded() -> int:
     return int(fetch("SELECT count(*) FROM backwave_job WHERE state = %s", "succeeded")[0][0])
-
-
-@pytest.fixture
-def runner(database_url, tmp_path):
-    options = "?transaction_mode=IMMEDIATE&timeout=20" if connection.vendor == "sqlite" else ""
-    environ = {"DATABASE_URL": database_url + options, "DJANGO_SETTINGS_MODULE": "keeper.settings"}
-    runner = ProcessRunner(environ=os.environ | environ, directory=tmp_path)
-    yield runner
-    runner.close()
-    print(runner.logs())  # noqa: T201 - shown with a failure
 
 
 @pytest.fixture
