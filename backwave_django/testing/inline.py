@@ -114,9 +114,9 @@ class _VirtualTimeSignals(AttemptSignals):
     def _timeout(self) -> timedelta | None:
         return find_worker_timeout(self._job)
 
-    def wait(self, seconds: float) -> str:
-        reason = super().wait(0)
-        if reason:
+    def wait(self, seconds: float, *, until_shutdown: bool = False) -> str:
+        reason = super().wait(0, until_shutdown=until_shutdown)
+        if reason or (until_shutdown and self.stopping):
             return reason
         self._wait_count += 1
         if self._wait_count > MAX_WAITS:
@@ -131,11 +131,11 @@ class _VirtualTimeSignals(AttemptSignals):
         )
         return ""
 
-    async def asleep(self, seconds: float) -> str:
+    async def asleep(self, seconds: float, *, until_shutdown: bool = False) -> str:
         # Concurrent sleeps overlap, so each moves the time only as far as its own end.
         until = self._waited_seconds + seconds
         await asyncio.sleep(0)  # the job's other tasks run meanwhile, and may move the time
-        return self.wait(max(0.0, until - self._waited_seconds))
+        return self.wait(max(0.0, until - self._waited_seconds), until_shutdown=until_shutdown)
 
 
 class _StoppableAssignment(Assignment, kw_only=True):
@@ -145,6 +145,9 @@ class _StoppableAssignment(Assignment, kw_only=True):
     """
 
     saves_left: int | None
+
+    def resolve_timeout(self) -> timedelta | None:
+        return find_worker_timeout(self.job)
 
     def set_failure_counts_if_given(self, failure_counts: FailureCounts | None) -> None:
         # Each checkpoint calls this method, so it serves to count the saves. The base class is

@@ -24,7 +24,13 @@ from backwave_django.core.limits.permits import (
     lengthen_extra_time,
 )
 from backwave_django.core.limits.rates import MAX_THROTTLE_PERIOD, Rate, is_strict
-from backwave_django.core.limits.throttling import CallRequest, Clearance, RateRequest, TokenRequest
+from backwave_django.core.limits.throttling import (
+    MAX_HOLD_WAIT,
+    CallRequest,
+    Clearance,
+    RateRequest,
+    TokenRequest,
+)
 
 #: A waiting job asks again after this long, in case an operator has changed the rate.
 RECHECK_EVERY: Final = timedelta(seconds=30)
@@ -73,6 +79,14 @@ def list_strict_keys(limit_key: str | None, declared: LimitTable) -> list[str]:
     return sorted(periods, key=lambda key: -periods[key])
 
 
+def compute_max_hold(time_left: timedelta | None) -> timedelta:
+    """Return the longest that a job waits for a hold, if its timeout is ``time_left`` away.
+
+    Half of that time is kept for the call, and for the rest of the job.
+    """
+    return MAX_HOLD_WAIT if time_left is None else min(time_left / 2, MAX_HOLD_WAIT)
+
+
 class ThrottleWait(ABC):
     """One call of ``ctx.throttle``."""
 
@@ -80,13 +94,23 @@ class ThrottleWait(ABC):
         self._clearance: Clearance | None = None
         self._is_recheck_due = False
 
-    def next_step(self, *, now: datetime) -> RateRequest | timedelta | None:
+    @property
+    def is_held(self) -> bool:
+        """Whether the last answer makes the job wait for a hold."""
+        return self._clearance is not None and self._clearance.held_until is not None
+
+    def next_step(
+        self, *, now: datetime, max_hold: timedelta = MAX_HOLD_WAIT
+    ) -> RateRequest | timedelta | None:
         """Return a request to send, a time to sleep, or ``None`` if the job may go on at once.
+
+        ``max_hold`` is the longest that the job can now wait for a hold.
 
         ==========================================  ====================================
         The last answer                             The job
         ==========================================  ====================================
         is missing, or needs a recheck              asks
+        has a hold                                  sleeps, and rechecks
         is not ready yet                            sleeps, and rechecks if that is long
         has not counted the call or its tokens      asks again
         has a permit that the job has missed        asks again
@@ -95,7 +119,10 @@ class ThrottleWait(ABC):
         """
         clearance = self._clearance
         if clearance is None or self._is_recheck_due:
-            return self._build_request(now)
+            return self._build_request(now, max_hold)
+        if clearance.held_until is not None:
+            self._is_recheck_due = True
+            return min(max(clearance.held_until - now, timedelta(0)), RECHECK_EVERY)
         if now < clearance.ready_at:
             remaining = clearance.ready_at - now
             # A job with a permit rechecks only if its sleep ends before the permit is valid.
@@ -104,7 +131,7 @@ class ThrottleWait(ABC):
             return min(remaining, RECHECK_EVERY)
         has_expired = clearance.permit is not None and now > clearance.permit.window.valid_until
         if has_expired or not clearance.is_counted:
-            return self._build_request(now)
+            return self._build_request(now, max_hold)
         return None
 
     def record(self, clearance: Clearance, *, now: datetime) -> None:  # noqa: ARG002 - A call needs it.
@@ -113,7 +140,7 @@ class ThrottleWait(ABC):
         self._is_recheck_due = False
 
     @abstractmethod
-    def _build_request(self, now: datetime) -> RateRequest: ...
+    def _build_request(self, now: datetime, max_hold: timedelta) -> RateRequest: ...
 
 
 class TokenWait(ThrottleWait):
@@ -123,12 +150,12 @@ class TokenWait(ThrottleWait):
         super().__init__()
         self._request = request
 
-    def _build_request(self, now: datetime) -> RateRequest:  # noqa: ARG002 - A call needs it.
+    def _build_request(self, now: datetime, max_hold: timedelta) -> RateRequest:  # noqa: ARG002 - A call needs it.
         clearance = self._clearance
         if clearance is None or not clearance.is_counted:
-            return self._request
+            return replace(self._request, max_hold=max_hold)
         # This is a recheck. The request says that the tokens have already been counted.
-        return replace(self._request, counted=clearance)
+        return replace(self._request, counted=clearance, max_hold=max_hold)
 
 
 class CallWait(ThrottleWait):
@@ -157,18 +184,20 @@ class CallWait(ThrottleWait):
         self._delivery = delivery
         self._began_at = now
 
-    def next_step(self, *, now: datetime) -> RateRequest | timedelta | None:
+    def next_step(
+        self, *, now: datetime, max_hold: timedelta = MAX_HOLD_WAIT
+    ) -> RateRequest | timedelta | None:
         """See ``ThrottleWait.next_step``."""
         if self._start is not None and self._start.valid_from <= now <= self._start.valid_until:
             return None
-        return super().next_step(now=now)
+        return super().next_step(now=now, max_hold=max_hold)
 
     def record(self, clearance: Clearance, *, now: datetime) -> None:
         """See ``ThrottleWait.record``."""
         super().record(clearance, now=now)
         self._delivery.record(now - clearance.clock)
 
-    def _build_request(self, now: datetime) -> RateRequest:
+    def _build_request(self, now: datetime, max_hold: timedelta) -> RateRequest:
         """Ask for a permit, and give back the one that the job has not used, if any.
 
         That is the permit of the last answer, or else that of the job's start. A job that has
@@ -191,5 +220,6 @@ class CallWait(ThrottleWait):
             throttled_for=max(now - self._began_at, timedelta(0)),
             extra_time=extra_time,
             delivery_time=self._delivery.time,
+            max_hold=max_hold,
         )
         return self._request

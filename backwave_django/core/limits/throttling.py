@@ -8,14 +8,17 @@ bucket at once, even into debt, and the job waits until the debt up to its own t
 the jobs go in the order in which they have asked, without a queue in the database. ``ctx.spend``
 sends a plain ``Expense``, which takes tokens without waiting.
 
-While the key is on hold, nothing is counted, and the job asks again when the hold ends.
+While the key is on hold, nothing is counted, and the job asks again when the hold ends. But a job
+keeps its slot while it waits, so a hold that outlasts the request's ``max_hold`` is ignored. The
+job's own code then meets the vendor's refusal, and decides how to go on. Ending the attempt for the
+job would repeat the work that it has done so far.
 
 ``throttle_waits`` has the job's side.
 """
 
 from collections.abc import Iterable, Mapping
 from datetime import datetime, timedelta
-from typing import NamedTuple
+from typing import Final, NamedTuple
 from uuid import UUID
 
 from msgspec import Struct
@@ -35,12 +38,16 @@ from backwave_django.core.limits.permits import (
 from backwave_django.core.limits.rates import Rate
 from backwave_django.core.limits.spending import Expense, apply_expense, resolve_readable_limit
 
+#: No job waits for a hold of which more is left.
+MAX_HOLD_WAIT: Final = timedelta(minutes=2)
+
 
 class Clearance(NamedTuple):
     """The answer to a ``ctx.throttle``, given under ``rate`` at the database's time ``clock``.
 
     If the call or its tokens are counted, the job may go on at ``ready_at``, under a strict rate
-    only within its ``permit``. Otherwise it is to ask again at ``ready_at``.
+    only within its ``permit``. Otherwise it is to ask again at ``ready_at``. With
+    ``held_until``, it must first wait until then, and ask again in either case.
     """
 
     clock: datetime
@@ -48,12 +55,14 @@ class Clearance(NamedTuple):
     ready_at: datetime
     is_counted: bool
     permit: Permit | None = None
+    held_until: datetime | None = None
 
 
 class CallRequest(Struct, frozen=True, kw_only=True, eq=False):
     """A request for one call under a key that declares a strict rate.
 
-    It gives back the ``unused`` permit. The three durations are as in a ``PermitRequest``.
+    It gives back the ``unused`` permit. ``max_hold`` is the longest that the job can wait for a
+    hold, and the other durations are as in a ``PermitRequest``.
     """
 
     lease_id: UUID
@@ -63,6 +72,7 @@ class CallRequest(Struct, frozen=True, kw_only=True, eq=False):
     throttled_for: timedelta = timedelta(0)
     extra_time: timedelta = timedelta(0)
     delivery_time: timedelta = timedelta(0)
+    max_hold: timedelta = MAX_HOLD_WAIT
 
     @property
     def bucket_key(self) -> str:
@@ -74,9 +84,11 @@ class TokenRequest(Expense, frozen=True, kw_only=True, eq=False):
     """An expense whose job waits until it is repaid.
 
     If its tokens are ``counted`` already, it only asks whether the rate has changed.
+    ``max_hold`` is as in a ``CallRequest``.
     """
 
     counted: Clearance | None = None
+    max_hold: timedelta = MAX_HOLD_WAIT
 
 
 type RateRequest = Expense | CallRequest
@@ -135,7 +147,7 @@ def _answer(
     effective = resolve_readable_limit(request.key, chosen=chosen, declared=request.declared)
     rate = effective.limit.rate
     assert isinstance(rate, Rate), "the job has checked that its code declares a rate"
-    if held_until > now:
+    if now < held_until <= now + request.max_hold:
         return _wait_for_hold(request, rate, until=held_until, now=now), None
     if isinstance(request, CallRequest):
         return _permit_call(request, rate, bucket, now=now)
@@ -197,8 +209,8 @@ def _wait_for_hold(
 ) -> Clearance:
     """Return the answer under a hold. Tokens that are counted already stay so."""
     if isinstance(request, TokenRequest) and (counted := request.counted) is not None:
-        return counted._replace(clock=now, ready_at=max(counted.ready_at, until))
-    return Clearance(now, rate, until, is_counted=False)
+        return counted._replace(clock=now, held_until=until)
+    return Clearance(now, rate, until, is_counted=False, held_until=until)
 
 
 def _permit_call(

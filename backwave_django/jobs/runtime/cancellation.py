@@ -77,10 +77,11 @@ class AttemptSignals:
         if self.interrupt is not None:
             self.interrupt(reason)
 
-    def wait(self, seconds: float) -> str:
+    def wait(self, seconds: float, *, until_shutdown: bool = False) -> str:
         """Sleep for ``seconds``, and return ``""``.
 
-        If the job must stop, this returns the reason immediately.
+        If the job must stop, this returns the reason immediately. With ``until_shutdown``, a
+        shutdown is no such reason, and only ends the sleep.
         """
         until = time.perf_counter() + seconds
         with _condition_creation_lock:
@@ -88,9 +89,12 @@ class AttemptSignals:
         # No wake-up can be lost: this thread creates the condition and then reads the flags, while
         # the pump sets a flag and then looks for the condition. So one sees the other's write.
         with changed:
-            return changed.wait_for(lambda: self._get_interrupt_reason(until), timeout=seconds)
+            changed.wait_for(
+                lambda: self._must_wake(until, until_shutdown=until_shutdown), timeout=seconds
+            )
+        return self._get_interrupt_reason(until, until_shutdown=until_shutdown)
 
-    async def asleep(self, seconds: float) -> str:
+    async def asleep(self, seconds: float, *, until_shutdown: bool = False) -> str:
         """``wait`` for async job functions. Other tasks run meanwhile."""
         until = time.perf_counter() + seconds
         loop = asyncio.get_running_loop()
@@ -103,14 +107,17 @@ class AttemptSignals:
         # Register before reading the flags, as in ``wait``.
         self._async_wakers = (*self._async_wakers, wake)
         try:
-            while not (reason := self._get_interrupt_reason(until)) and time.perf_counter() < until:
+            while (
+                not self._must_wake(until, until_shutdown=until_shutdown)
+                and time.perf_counter() < until
+            ):
                 with suppress(TimeoutError):
                     async with asyncio.timeout(until - time.perf_counter()):
                         await changed.wait()
                 changed.clear()
         finally:
             self._async_wakers = tuple(waker for waker in self._async_wakers if waker is not wake)
-        return reason
+        return self._get_interrupt_reason(until, until_shutdown=until_shutdown)
 
     async def shield[T](self, call: Coroutine[Any, Any, T], *, is_ending: Callable[[], bool]) -> T:
         """Await ``call``, a step that would be costly to repeat, and let it survive a shutdown.
@@ -152,17 +159,22 @@ class AttemptSignals:
         if not task.cancelled():
             task.exception()  # The caller raises its own exception, so asyncio need not log this.
 
-    def _get_interrupt_reason(self, until: float) -> str:
-        """Return why a sleep that lasts until ``until`` must end early.
+    def _must_wake(self, until: float, *, until_shutdown: bool) -> bool:
+        if until_shutdown and self.stopping:
+            return True
+        return bool(self._get_interrupt_reason(until, until_shutdown=until_shutdown))
+
+    def _get_interrupt_reason(self, until: float, *, until_shutdown: bool) -> str:
+        """Return why a job that sleeps until ``until`` must stop.
 
         Returns ``""`` if it can continue.
         """
         if self.cancel_reason is not None:
             return f"stop requested: {self.cancel_reason}"
         # A shutdown only ends a sleep that would outlast it.
-        return (
-            "the pump is shutting down" if self.stopping and until > self._shutdown_deadline else ""
-        )
+        if self.stopping and until > self._shutdown_deadline and not until_shutdown:
+            return "the pump is shutting down"
+        return ""
 
     def _wake_sleepers(self) -> None:
         if self._changed is not None:

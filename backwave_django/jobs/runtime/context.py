@@ -284,7 +284,11 @@ class JobContext:
         replaces its start in the count. Under an average rate, this takes ``amount`` tokens, or
         else one, and waits until the debt up to them is repaid. So jobs go in the order in which
         they asked. After such a wait, it also waits for the job's strict rates. A job's threads or
-        tasks wait one at a time. If the key is on hold, this also waits for the hold to end.
+        tasks wait one at a time.
+
+        If the key is on hold, this also waits for the hold to end, provided that it ends within two
+        minutes, and within half of the job's remaining timeout. An ``at_most_once`` job stops
+        waiting for a hold when its worker begins to shut down.
 
         It waits as ``wait`` does, so the job keeps its slot, and its timeout keeps running. It
         notices an operator's new rate within a minute. The count is committed as in ``spend``. If

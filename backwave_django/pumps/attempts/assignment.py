@@ -22,7 +22,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from threading import Thread
 from typing import Final
 from uuid import UUID
@@ -91,6 +91,8 @@ class Assignment(Struct, eq=False):
     #: In a job's own process, the result of the pump's ``AttemptReporter.hand_over``. For Sentry,
     #: that is the encoded context of the attempt's span.
     handed_over: str | None = None
+    #: In a job's own process, which has no ``config``, the timeout that the pump enforces.
+    relayed_timeout: timedelta | None = None
     #: In a job's own process, the file through which its log reaches the pump.
     journal: JournalWriter | None = None
     #: In a job's own process, sends the pump a message about the stage that an atomic job has
@@ -193,6 +195,19 @@ class Assignment(Struct, eq=False):
     def loses_transactions(self) -> bool:
         """Whether the job timed out so long ago that any ``fenced_transaction`` gets aborted."""
         return time.perf_counter() >= self.abort_at
+
+    def resolve_timeout(self) -> timedelta | None:
+        """Return the attempt's timeout, if it has one."""
+        if self.config is None:
+            return self.relayed_timeout
+        return self.config.resolve_timeout(self.job)
+
+    def compute_time_left(self, now: datetime) -> timedelta | None:
+        """Return how long the running job function has until its timeout, if it has one."""
+        timeout = self.resolve_timeout()
+        if timeout is None:
+            return None
+        return timeout - (now - (self.waited_until or self.began_at or now))
 
     def set_waited_until(self, at: datetime) -> None:
         """Note that an atomic job is ``STILL_WAITING`` for its transaction, or when it got it."""

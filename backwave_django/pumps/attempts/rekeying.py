@@ -121,9 +121,8 @@ def rekey_jobs(
     ``_MAX_SECONDS`` in all on the jobs behind it, which have the same queue, priority and old key.
     """
     job = assignment.job
-    config = assignment.config
     began = clock.monotonic()
-    timeout = None if config is None else config.resolve_timeout(job)
+    timeout = assignment.resolve_timeout()
     seconds = _MAX_SECONDS
     if timeout is not None:
         seconds = min(seconds, timeout.total_seconds() * _MAX_FRACTION_OF_TIMEOUT)
@@ -153,7 +152,7 @@ def rekey_jobs(
     # The pump rests only if it is told how long the rekeying took.
     took = timedelta(seconds=clock.monotonic() - began) if can_wait else None
     return AttemptReleased(
-        lease_id=job.lease_id, started_at=clock.now(), config=config, rekeying_took=took
+        lease_id=job.lease_id, started_at=clock.now(), config=assignment.config, rekeying_took=took
     )
 
 

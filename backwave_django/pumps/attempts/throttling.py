@@ -23,6 +23,7 @@ from backwave_django.core.limits.throttle_waits import (
     ThrottleWait,
     TokenWait,
     check_throttle,
+    compute_max_hold,
     list_strict_keys,
 )
 from backwave_django.core.limits.throttling import Clearance, RateRequest, TokenRequest
@@ -77,8 +78,7 @@ class AttemptThrottle:
             with self._thread_locks.setdefault(turn.key, threading.Lock()):
                 for wait, step in self._iter_steps(turn):
                     if isinstance(step, timedelta):
-                        with _wake_on_time(step):
-                            self._raise_if_stopped(self._signals.wait(step.total_seconds()))
+                        self._sleep(wait, step)
                     else:
                         wait.record(self._ask(step), now=self._clock.now())
 
@@ -89,8 +89,7 @@ class AttemptThrottle:
             async with self._task_locks.setdefault((turn.key, loop), asyncio.Lock()):
                 for wait, step in self._iter_steps(turn):
                     if isinstance(step, timedelta):
-                        with _wake_on_time(step):
-                            self._raise_if_stopped(await self._signals.asleep(step.total_seconds()))
+                        await self._asleep(wait, step)
                     else:
                         wait.record(await sync_to_async(self._ask)(step), now=self._clock.now())
 
@@ -151,7 +150,31 @@ class AttemptThrottle:
         if reason := self._signals.cancel_reason:
             raise Cancelled(f"stop requested: {reason}")
         self._raise_if_stopped(self._stop_reason)
-        return wait.next_step(now=self._clock.now())
+        now = self._clock.now()
+        return wait.next_step(now=now, max_hold=self._compute_max_hold(now))
+
+    def _compute_max_hold(self, now: datetime) -> timedelta:
+        if self._assignment.job.at_most_once and self._signals.stopping:
+            return timedelta(0)
+        return compute_max_hold(self._assignment.compute_time_left(now))
+
+    def _sleep(self, wait: ThrottleWait, duration: timedelta) -> None:
+        seconds = duration.total_seconds()
+        with _wake_on_time(duration):
+            reason = self._signals.wait(seconds, until_shutdown=self._skips_hold_at_shutdown(wait))
+        self._raise_if_stopped(reason)
+
+    async def _asleep(self, wait: ThrottleWait, duration: timedelta) -> None:
+        until_shutdown = self._skips_hold_at_shutdown(wait)
+        with _wake_on_time(duration):
+            reason = await self._signals.asleep(
+                duration.total_seconds(), until_shutdown=until_shutdown
+            )
+        self._raise_if_stopped(reason)
+
+    def _skips_hold_at_shutdown(self, wait: ThrottleWait) -> bool:
+        """Return whether the job waits for a hold, and would be dead-lettered if it had to stop."""
+        return wait.is_held and self._assignment.job.at_most_once
 
     def _raise_if_stopped(self, reason: str) -> None:
         if reason:

@@ -64,6 +64,8 @@ class AttemptLink:
             journal=JournalWriter(trace, offset=JOURNAL_OFFSET),
             report_stage=send,
         )
+        if (seconds := request["timeout_seconds"]) is not None:
+            self.assignment.relayed_timeout = timedelta(seconds=seconds)
         if request["needs_permit"]:
             self.assignment.permit = CallPermit(self._ask_for_permit, self.assignment.signals)
 

@@ -52,8 +52,6 @@ class AttemptWatcher:
     def __init__(
         self, assignment: Assignment, process: JobProcess, *, clock: Clock, progress: ProgressBuffer
     ) -> None:
-        assert assignment.config is not None, "a pump has claimed the job"
-        self._config = assignment.config
         self._clock = clock
         self._lease_id = str(assignment.job.lease_id)
         self._evidence = RelayedEvidence(
@@ -69,7 +67,7 @@ class AttemptWatcher:
         self._stopper = ProcessStopper(
             assignment,
             process,
-            timeout=self._config.resolve_timeout(assignment.job),
+            timeout=assignment.resolve_timeout(),
             is_hard_limit=self._kills_at_timeout,
         )
         self._progress = progress
@@ -119,8 +117,10 @@ class AttemptWatcher:
 
     def _send_job(self) -> bool:
         assignment = self._assignment
+        timeout = assignment.resolve_timeout()
         return self._job_channel.send(
             job=assignment.job,
+            timeout_seconds=None if timeout is None else timeout.total_seconds(),
             handed_over=assignment.reporter and assignment.reporter.hand_over(),
             span=opentelemetry.current_traceparent() if opentelemetry.get_tracer() else None,
             pump_id=assignment.pump_id,

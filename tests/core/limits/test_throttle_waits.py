@@ -22,6 +22,7 @@ from backwave_django.core.limits.throttle_waits import (
     CallWait,
     TokenWait,
     check_throttle,
+    compute_max_hold,
     list_strict_keys,
 )
 from backwave_django.core.limits.throttling import (
@@ -41,6 +42,7 @@ class Rates:
 
     def __init__(self):
         self.now, self.buckets, self.chosen, self.requests = T0, {}, {}, []
+        self.holds, self.max_hold = {}, compute_max_hold(None)
 
     def choose(self, key, rate):
         self.chosen[key] = LimitSpec(rate=parse_stored_rate(rate))
@@ -48,14 +50,14 @@ class Rates:
     def answer(self, request):
         self.requests.append(request)
         answers, changed = answer_requests(
-            [request], self.buckets, chosen=LimitTable(self.chosen), now=self.now
+            [request], self.buckets, chosen=LimitTable(self.chosen), holds=self.holds, now=self.now
         )
         self.buckets |= changed
         return answers[request]
 
     def step(self, wait):
         """Carry out one step, and return whether the wait goes on."""
-        step = wait.next_step(now=self.now)
+        step = wait.next_step(now=self.now, max_hold=self.max_hold)
         if isinstance(step, timedelta):
             self.now += step
         elif step is not None:
@@ -197,8 +199,29 @@ def test_hold_makes_a_job_wait_and_counts_nothing_new():
     answers, changed = answer_requests(
         [new, counted], {}, chosen=LimitTable(), holds={"llm": until}, now=T0
     )
-    assert [(each.ready_at, each.is_counted) for each in answers.values()] == [
+    assert [(each.held_until, each.is_counted) for each in answers.values()] == [
         (until, False),
         (until, True),
     ]
     assert changed == {}
+
+
+@pytest.mark.parametrize(
+    ("held_seconds", "seconds_left", "waited_seconds"),
+    [(120, None, 120), (121, None, 0), (121, 9999, 0), (30, 60, 30), (31, 60, 0), (1, -5, 0)],
+)
+def test_job_waits_only_for_a_short_hold(rates, held_seconds, seconds_left, waited_seconds):
+    rates.holds["llm"] = T0 + held_seconds * SECOND
+    rates.max_hold = compute_max_hold(seconds_left and seconds_left * SECOND)
+    assert rates.finish(tokens(1)) == waited_seconds
+
+
+def test_job_that_stops_waiting_for_a_hold_waits_only_for_its_own_tokens(rates):
+    wait = tokens(4100)
+    rates.step(wait)
+    rates.answer(Expense(key="llm", amount=99_000, queue="q", declared=CODE))
+    rates.holds["llm"] = T0 + 140 * SECOND
+    while not wait.is_held:
+        rates.step(wait)
+    rates.max_hold = timedelta(0)
+    assert rates.finish(wait) == 60  # It notices after its next sleep.

@@ -1,6 +1,7 @@
 """``ctx.throttle`` and ``margin`` in the harness and in a real pump."""
 
 import asyncio
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -8,6 +9,7 @@ from datetime import timedelta
 from unittest import mock
 
 import pytest
+from asgiref.sync import sync_to_async
 from django.db import connection, connections, transaction
 
 import backwave_django as backwave
@@ -73,6 +75,10 @@ def declare_caller(kind, note_call, *, limit=CARRIER, amount=None, calls=2):
 
 def most_within(times, seconds):
     return max(sum(0 <= other - first < seconds for other in times) for first in times)
+
+
+def hold(key, *, until):
+    Hold.objects.get_or_create(key=key, defaults={"until": until, "job_id": uid(1)})
 
 
 def error_of(handle):
@@ -379,9 +385,80 @@ def test_throttle_waits_out_a_hold_of_its_key(harness, limit, amount):
 
     def call_while_another_job_is_refused():
         times.append(harness.now)
-        until = harness.now + timedelta(seconds=60)
-        Hold.objects.get_or_create(key=limit.key, defaults={"until": until, "job_id": uid(1)})
+        hold(limit.key, until=harness.now + timedelta(seconds=60))
 
     declare_caller("sync", call_while_another_job_is_refused, limit=limit, amount=amount).enqueue()
     harness.run_until_idle()
     assert 60 <= (times[1] - times[0]).total_seconds() < 61
+
+
+@pytest.mark.parametrize("kind", ["plain", "async"])
+@pytest.mark.parametrize(("limit", "amount"), [(CARRIER, None), (TOKENS, 10)])
+@pytest.mark.parametrize(
+    ("held_seconds", "timeout", "waited_seconds"),
+    [(120, 3600, 120), (121, 3600, 0), (600, 3600, 0), (29, 60, 29), (31, 60, 0)],
+)
+def test_throttle_goes_by_the_rate_alone_if_the_hold_is_long(
+    harness, *, kind, limit, amount, held_seconds, timeout, waited_seconds
+):
+    times = []
+
+    def call():
+        times.append(harness.now)
+
+    def refuse(ctx=backwave.context()):
+        hold(limit.key, until=harness.now + timedelta(seconds=held_seconds))
+        ctx.wait(0.001)
+        call()
+
+    def call_plainly(ctx=backwave.context()):
+        refuse(ctx)
+        ctx.throttle(limit, amount)
+        call()
+
+    async def call_from_a_task(ctx=backwave.context()):
+        await sync_to_async(refuse)(ctx)
+        await ctx.athrottle(limit, amount)
+        call()
+
+    function = call_plainly if kind == "plain" else call_from_a_task
+    handle = declare(function, limit, timeout=timeout).enqueue()
+    harness.run_until_idle()
+    assert handle.refresh().state == "succeeded"
+    assert round((times[1] - times[0]).total_seconds()) == waited_seconds
+
+
+def test_time_that_the_job_has_used_shortens_the_hold_that_it_waits_for(harness):
+    def work_and_call(ctx=backwave.context()):
+        ctx.wait(50)
+        began_at = harness.now
+        hold("llm", until=began_at + timedelta(seconds=20))
+        ctx.throttle(TOKENS)
+        return (harness.now - began_at).total_seconds()
+
+    assert declare(work_and_call, TOKENS, timeout=60).enqueue().wait(600).output == 0
+
+
+@pytest.mark.slow
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.parametrize("kind", ["plain", "async"])
+@pytest.mark.parametrize("shutdown_timeout", [10, 600])
+def test_job_that_runs_at_most_once_stops_waiting_for_a_hold_at_a_shutdown(kind, shutdown_timeout):
+    def hold_key():
+        hold("llm", until=database_clock() + timedelta(seconds=110))
+
+    def pay(ctx=backwave.context()):
+        hold_key()
+        ctx.throttle(TOKENS)
+
+    async def pay_from_a_task(ctx=backwave.context()):
+        await sync_to_async(hold_key)()
+        await ctx.athrottle(TOKENS)
+
+    job = backwave.job("throttling.pay", limit=TOKENS, at_most_once=True)
+    handle = job(pay if kind == "plain" else pay_from_a_task).enqueue()
+    with RunningNode(SHUTDOWN_TIMEOUT=shutdown_timeout):
+        until(Hold.objects.exists)
+        threading.Event().wait(0.3)
+        assert handle.refresh().state == "leased"
+    assert handle.refresh().state == "succeeded"

@@ -42,3 +42,8 @@ def test_job_that_is_killed_while_it_waits_leaves_only_its_own_debt(
     assert finish(killed).cause == "crashed"
     assert debt() <= 600
     assert finish(jobs.wait_for_tokens.enqueue(1, str(pid_file))).state == "succeeded"
+
+
+def test_job_does_not_wait_for_a_hold_that_outlasts_its_timeout(start_pool, finish):
+    start_pool(environ={"FIELD_APPS": jobs.__package__})
+    assert finish(jobs.meet_hold.enqueue()).state == "succeeded"

@@ -2,9 +2,13 @@
 
 import os
 import time
+from datetime import timedelta
 from pathlib import Path
 
+from django.utils import timezone
+
 import backwave_django as backwave
+from backwave_django.models.queue import Hold
 from tests.release.processes.app.jobs import ONCE
 
 TOKENS = backwave.Limit("pool.tokens:*", rate="24/day", by="customer", strict=False)
@@ -37,3 +41,11 @@ BUDGET = backwave.Limit("pool.budget", 4, rate="100/second", strict=False)
 def wait_for_tokens(amount, pid_file):
     Path(pid_file).write_text(str(os.getpid()))
     backwave.current().throttle(BUDGET, amount)
+
+
+@backwave.job("pool.meet_hold", limit=BUDGET, retry=ONCE, timeout=60)
+def meet_hold():
+    ctx = backwave.current()
+    until = timezone.now() + timedelta(seconds=90)
+    Hold.objects.create(key=BUDGET.key, until=until, job_id=ctx.job_id)
+    ctx.throttle(BUDGET)
