@@ -1,6 +1,7 @@
 """The stores that the conformance tests run against."""
 
 from collections.abc import Callable, Iterator
+from contextlib import nullcontext
 
 import pytest
 from django.db import connection
@@ -15,6 +16,7 @@ from tests.conformance.subjects import (
     floors_subject,
     memory_subject,
     pump_subject,
+    server_side_binding,
 )
 from tests.support.builders import T0
 from tests.support.memory_store import MemoryStore, Snapshot
@@ -30,6 +32,7 @@ SUBJECTS = {
     "django": django_subject,
     "pump": pump_subject,
     "floors": floors_subject,
+    "server_binding": django_subject,
 }
 #: A pump's own connection and Django's run the same statements, so Django's can wait for a release.
 MARKS = {
@@ -74,6 +77,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
         is_about_claims = metafunc.definition.path.parent.name == "claim"
         cost = pytest.mark.slow if is_about_claims else pytest.mark.long
         parameters.append(pytest.param("floors", marks=[ON_A_DATABASE, cost]))
+        parameters.append(pytest.param("server_binding", marks=marks["django"]))
     metafunc.parametrize("make_subject", parameters, indirect=True)
 
 
@@ -95,7 +99,8 @@ def make_subject(request: pytest.FixtureRequest) -> Iterator[MakeSubject]:
         subjects.append(SUBJECTS[request.param](settings))
         return subjects[-1]
 
-    yield make
+    with server_side_binding() if request.param == "server_binding" else nullcontext():
+        yield make
     for subject in subjects:
         if isinstance(subject.store, DatabaseStore):
             subject.store.close()

@@ -5,6 +5,7 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext, supp
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from itertools import count
+from unittest.mock import patch
 from uuid import UUID
 
 from django.db import connection
@@ -88,6 +89,18 @@ def memory_subject(settings: StoreSettings) -> Subject:
 def django_subject(settings: StoreSettings) -> Subject:
     """Return a store on this thread's Django connection."""
     return database_subject(DatabaseStore(DjangoExecutor("default"), settings))
+
+
+@contextmanager
+def server_side_binding() -> Iterator[None]:
+    """Let Django's connection to PostgreSQL send its parameters apart from the statements."""
+    options = {"server_side_binding": True, "prepare_threshold": 5}
+    connection.close()
+    try:
+        with patch.dict(connection.settings_dict["OPTIONS"], options):
+            yield
+    finally:
+        connection.close()
 
 
 def pump_subject(settings: StoreSettings) -> Subject:

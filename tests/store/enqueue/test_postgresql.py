@@ -18,6 +18,7 @@ from backwave_django.store.enqueue.enqueue import enqueue_in_transaction
 from backwave_django.store.enqueue.postgresql import try_enqueue_in_one_query
 from backwave_django.store.sql.statements import Statement
 from backwave_django.testing import Harness
+from tests.conformance.subjects import server_side_binding
 from tests.support import builders
 from tests.support.builders import ACTOR, MINUTE, SECOND, T0, claim_request, new_job, uid
 from tests.support.scale import SCALE
@@ -249,13 +250,21 @@ def test_transaction_stays_usable_if_its_first_query_is_never_sent(build):
 
 
 @of_both_kinds
-def test_server_side_binding_takes_the_general_path(build, monkeypatch):
-    connection.close()
-    monkeypatch.setitem(connection.settings_dict["OPTIONS"], "server_side_binding", value=True)
-    try:
+def test_server_side_binding_takes_the_general_path(build):
+    with server_side_binding():
         assert [enqueue(build(number)).created for number in (1, 2)] == [True, False]
-    finally:
-        connection.close()
+
+
+@pytest.mark.parametrize("count", [1, 2])
+@pytest.mark.parametrize("unique_key", [None, "key"])
+def test_server_side_binding_enqueues_the_jobs_of_a_batch(count, unique_key):
+    fields = {"batch_key": "500:k", "batch_items": 1, "due_at": None}
+    jobs = [
+        new_job(n, unique_key=unique_key and f"{unique_key} {n}", **fields) for n in range(count)
+    ]
+    with server_side_binding():
+        default_store().enqueue(jobs)
+    assert [job.due_at - job.created_at for job in Job.objects.all()] == [SECOND / 2] * count
 
 
 @of_both_kinds

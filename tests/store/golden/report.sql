@@ -61,7 +61,7 @@ applied AS (
   failed_at = CASE WHEN v.is_failure THEN %(now)s
     WHEN v.kind = 'released' AND v.fingerprint IS NOT NULL THEN %(now)s
     WHEN v.kind = 'released' THEN j.failed_at END
-  FROM verdict v WHERE j.id = v.job_id AND j.id = ANY (ARRAY(SELECT w.job_id FROM verdict w))),
+  FROM verdict v WHERE j.id = ANY (ARRAY[v.job_id])),
 history AS (
   INSERT INTO "backwave_outcome" (job_id, run, attempt, kind, state, cause, pump_id, started_at,
   finished_at, error_class, message, traceback, fingerprint, log, next_due_at, leader, followers)

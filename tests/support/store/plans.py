@@ -11,16 +11,30 @@ from backwave_django.store.sql.statements import Statement
 
 JOBS = "backwave_job"
 GROWING = {JOBS, "backwave_lease", "backwave_dependency", "backwave_outcome"}
+_SELECT_PREPARED = Statement(
+    "SELECT statement, name, cardinality(parameter_types) FROM pg_prepared_statements"
+)
 
 
 def kept_plan(store: PumpStore, statement: Statement[Any]) -> list[dict[str, Any]]:
     """Return the nodes of the plan that this session made when it first ran the statement."""
-    prepared = Statement("SELECT name, statement FROM pg_prepared_statements")
-    reading = statement.render(store.database)
-    text = reading.numbered.decode()
-    name = next((row[0] for row in store.executor.fetch(prepared, {}) if row[1] == text), None)
-    assert name, f"this session has not run {text}"
-    nothing = f"({', '.join(['NULL'] * len(reading.names))})" if reading.names else ""
+    text = statement.render(store.database).numbered.decode()
+    prepared = [row for row in store.executor.fetch(_SELECT_PREPARED, {}) if row[0] == text]
+    assert prepared, f"this session has not run {text}"
+    return _explain_prepared(store, *prepared[0][1:])
+
+
+def kept_plans(store: PumpStore) -> dict[str, list[dict[str, Any]]]:
+    """Return the plans of all statements on our tables that this session has run, by their SQL."""
+    return {
+        text: _explain_prepared(store, name, parameter_count)
+        for text, name, parameter_count in store.executor.fetch(_SELECT_PREPARED, {})
+        if "backwave_" in text
+    }
+
+
+def _explain_prepared(store: PumpStore, name: str, parameter_count: int) -> list[dict[str, Any]]:
+    nothing = f"({', '.join(['NULL'] * parameter_count)})" if parameter_count else ""
     explain = Statement(f"EXPLAIN (FORMAT JSON) EXECUTE {name}{nothing}")
     ((found,),) = store.executor.fetch(explain, {})
     return list(nodes(found[0]["Plan"]))
