@@ -93,7 +93,7 @@ def test_id_that_is_given_twice_counts_once():
     assert len(log()) == 1
 
 
-def test_many_jobs_go_in_bounded_batches(monkeypatch):
+def test_many_jobs_go_in_bounded_slices(monkeypatch):
     monkeypatch.setattr(bounds, "MAX_BATCH", 3)
     jobs = JobFactory.create_batch(7)
     answers = operations.cancel([job.pk for job in jobs], actor=OPS, now=T0)
@@ -164,7 +164,7 @@ def test_actor_of_nobody_is_named_so():
     assert (actor.name, actor.user_id) == ("", None)
 
 
-def test_job_that_an_earlier_batch_took_along_counts_as_requeued(monkeypatch):
+def test_job_that_an_earlier_slice_took_along_counts_as_requeued(monkeypatch):
     monkeypatch.setattr(bounds, "MAX_BATCH", 1)
     parent = JobFactory.create(state="dead_lettered")
     child, grandchild = JobFactory.create_batch(2, state="cancelled", cause="parent")

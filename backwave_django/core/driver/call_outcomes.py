@@ -42,6 +42,9 @@ _MAX_REMEMBERED_KEYS: Final = 10_000
 #: A probe goes before the other jobs of its call, whose fate may depend on its result.
 _HEAD_START: Final = timedelta(microseconds=1)
 _CANCELLED_ITSELF: Final = Failure("backwave_django.Cancelled", "the shared call raised Cancelled")
+_LEASE_ID_INDEX: Final = Outcome._fields.index("lease_id")
+_JOB_ID_INDEX: Final = Outcome._fields.index("job_id")
+_DUE_AT_INDEX: Final = Outcome._fields.index("due_at")
 
 
 class _Streak(Struct):
@@ -138,15 +141,15 @@ def repeat_for_each_job(call: LeasedJob, outcome: Outcome) -> list[Outcome]:
     if not call.followers:
         return [outcome]
     # Most jobs of a batch pass through here, and ``_replace`` would take several times as long.
-    fields = _without_evidence(outcome)._asdict()
+    fields = list(_without_evidence(outcome))
     keeps_due_times = outcome.due_at == call.due_at  # Each job keeps its own place in the queue.
     copies = []
     for job in call.followers:
-        fields["lease_id"] = job.lease_id
-        fields["job_id"] = job.job_id
+        fields[_LEASE_ID_INDEX] = job.lease_id
+        fields[_JOB_ID_INDEX] = job.job_id
         if keeps_due_times:
-            fields["due_at"] = job.due_at
-        copies.append(Outcome._make(fields.values()))
+            fields[_DUE_AT_INDEX] = job.due_at
+        copies.append(Outcome._make(fields))
     return [_add_evidence_of_call(outcome, call, outcome), *copies]
 
 
