@@ -4,6 +4,7 @@ import re
 import sys
 from importlib import import_module
 from pathlib import Path
+from types import LazyImportType
 from typing import Final
 
 from django.apps import AppConfig, apps
@@ -64,11 +65,27 @@ def _load_lazy_job_modules() -> None:
         for name in sorted(names - sys.modules.keys()):
             if _may_declare_jobs(name):
                 try:
-                    import_module(name)
+                    _import_keeping_lazy_names(name)
                 except ModuleNotFoundError as error:
                     if ".jobs." in name:
                         raise
                     logger.warning(_SKIPPED, name, error.name)
+
+
+def _import_keeping_lazy_names(name: str) -> None:
+    """Import a module, without letting it replace a lazy import in its package.
+
+    Python binds each module that it loads to its name in the package. After
+    ``lazy from .charge import charge``, that would put the module in the place of the job.
+    """
+    package = name.rpartition(".")[0]
+    names = vars(import_module(package))
+    lazy_imports = {key: value for key, value in names.items() if type(value) is LazyImportType}
+    import_module(name)
+    for key, lazy_import in lazy_imports.items():
+        module = sys.modules.get(f"{package}.{key}")
+        if module is not None and names[key] is module:
+            names[key] = lazy_import.resolve()
 
 
 def _may_declare_jobs(name: str) -> bool:

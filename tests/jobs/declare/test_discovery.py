@@ -229,6 +229,24 @@ def test_lazily_imported_jobs_are_found_and_other_modules_stay_unloaded(project,
     assert sorted(answer.stdout.split()) == ["orders.refund", "orders.ship"], answer.stderr
 
 
+def test_lazily_imported_job_is_not_replaced_by_its_module(project, tmp_path):
+    python = project({"orders": {}})
+    init = (
+        "lazy from .charge import charge\nlazy from .refund import refund\nlazy from . import ship"
+    )
+    modules = {name: JOBS.replace("refund", name) for name in ("charge", "refund", "ship")}
+    modules["charge"] += "from orders.jobs.refund import refund"
+    write_modules(tmp_path / "orders" / "jobs", __init__=init, **modules)
+    script = """
+import django
+django.setup()
+from orders.jobs import charge, refund, ship
+print(charge.wire_name, refund.wire_name, ship.ship.wire_name)
+"""
+    answer = python("-c", script)
+    assert answer.stdout.split() == ["orders.charge", "orders.refund", "orders.ship"], answer.stderr
+
+
 def test_declaring_a_job_loads_no_name_in_its_annotations(project):
     jobs = """
     import functools
