@@ -2,34 +2,41 @@
 
 Tools such as freezegun read every name that ``dir()`` lists. That would load most of Backwave and
 its optional libraries while ``datetime`` is replaced, and their tables would keep the fake classes.
+
+Each module gets a ``__dir__`` function for that. A subclass of ``ModuleType`` would not do, because
+cloudpickle, and so joblib, could not send a function that mentions such a module.
 """
 
 import sys
+from functools import partial
 from types import LazyImportType, ModuleType
 
 
-class _ModuleWithLazyNames(ModuleType):
-    def __dir__(self) -> list[str]:
-        names = vars(self).copy()
-        return [name for name, value in names.items() if type(value) is not LazyImportType]
+def hide_lazy_names(package: ModuleType) -> None:
+    """Hide the lazy imports of a package and of its modules, including those that are loaded later.
 
-    def __setattr__(self, name: str, value: object) -> None:
-        # After importing a submodule, Python sets it as an attribute of its package. That is how a
-        # module that is loaded later gets this class too.
-        if type(value) is ModuleType and value.__name__ == f"{self.__name__}.{name}":
-            hide_lazy_names(value)
-        super().__setattr__(name, value)
+    The later ones follow the package in ``sys.modules``. So a tool that goes through all modules
+    lists the package's names first, and that hides theirs.
+    """
+
+    def list_names() -> list[str]:
+        _hide_in_modules_of(package)
+        return _list_loaded_names(package)
+
+    vars(package)["__dir__"] = list_names
+    _hide_in_modules_of(package)
 
 
-def hide_lazy_names(module: ModuleType) -> None:
-    """Hide the lazy imports of a module and of all that it contains, even if it is loaded later."""
-    module.__class__ = _ModuleWithLazyNames
-    if "__path__" not in vars(module):
-        return
-    prefix = f"{module.__name__}."
-    for name, inner in sys.modules.copy().items():
-        if name.startswith(prefix) and type(inner) is ModuleType:
-            inner.__class__ = _ModuleWithLazyNames
+def _hide_in_modules_of(package: ModuleType) -> None:
+    prefix = f"{package.__name__}."
+    for name, module in sys.modules.copy().items():
+        if name.startswith(prefix) and isinstance(module, ModuleType):
+            vars(module).setdefault("__dir__", partial(_list_loaded_names, module))
+
+
+def _list_loaded_names(module: ModuleType) -> list[str]:
+    names = vars(module).copy()
+    return [name for name, value in names.items() if type(value) is not LazyImportType]
 
 
 def load_lazy_names(module: ModuleType) -> None:

@@ -1,8 +1,9 @@
-"""A tool that reads all names of our modules loads none of their lazy imports."""
+"""A tool that reads all names of all modules loads none of their lazy imports."""
 
 import inspect
 import sys
 from importlib import import_module
+from types import ModuleType
 
 import pytest
 
@@ -35,8 +36,14 @@ def _package(tmp_path, monkeypatch):
 def test_lazy_name_is_listed_only_once_it_is_loaded(name):
     module = import_module(name)
     module.other = 2
-    members = dict(inspect.getmembers(module))
+    loaded = [each for each in sys.modules if each.partition(".")[0] == "hidden"]
+    members = {each: dict(inspect.getmembers(sys.modules[each])) for each in loaded}[name]
     assert (members["other"], members.get("VALUE")) == (2, None)
     assert "hidden.heavy" not in sys.modules
     load_lazy_names(module)
     assert dict(inspect.getmembers(module))["VALUE"] == 1
+
+
+def test_our_modules_are_plain_ones_because_cloudpickle_refuses_a_subclass():
+    ours = [module for name, module in sys.modules.items() if name.startswith("backwave_django")]
+    assert set(map(type, ours)) == {ModuleType}
