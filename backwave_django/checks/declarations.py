@@ -4,7 +4,9 @@ import inspect
 import re
 from collections.abc import Iterator
 from contextlib import suppress
+from types import NoneType
 from typing import Final
+from uuid import UUID
 
 from django.apps import apps
 from django.core import checks
@@ -27,10 +29,13 @@ from backwave_django.checks.settings import (
 from backwave_django.conf import get_config
 from backwave_django.core.errors import ConfigurationError, UsageError
 from backwave_django.jobs.declare.registry import AnyJobType, registry
+from backwave_django.jobs.enqueue.limits import is_kept
+from backwave_django.jobs.payload.annotations import is_annotated_as
 from backwave_django.jobs.runtime.context import WAIT_METHODS
 from backwave_django.jobs.schedules import schedules
 from backwave_django.pumps.platforms import IS_LINUX, SUPPORTS_OWN_PROCESS
 lazy from backwave_django.checks.resumable import find_mistakes
+lazy from backwave_django.jobs.payload.typed.type_forms import iter_members
 lazy from backwave_django.pumps.node.sqlite_guard import SQLITE_ONE_PUMP_HINT
 
 #: psycopg's number for READ COMMITTED, PostgreSQL's default; higher ones are stricter.
@@ -64,6 +69,33 @@ def check_process_pool_support(config: conf.Config) -> CheckMessages:
                 hint="Run the pumps on Linux.",
                 id="backwave.W009",
             )
+
+
+@register_check
+def check_kept_limits_of_tenants() -> CheckMessages:
+    """Report each kept limit under which one tenant could wait for the jobs of another."""
+    if not apps.is_installed("django_tenants"):
+        return
+    for job_type in registry.all():
+        for limit in filter(is_kept, job_type.limits):
+            name = limit.by
+            if isinstance(name, str) and not _is_uuid_parameter(job_type, name):
+                yield checks.Error(
+                    f"Job type {job_type.wire_name!r} has the kept limit {limit.key!r}, whose "
+                    f"slots would be shared by all tenants with the same {name}.",
+                    hint=f'Pass by=lambda {name}: f"{{connection.schema_name}}:{{{name}}}". If '
+                    f"tenants should share these keys, pass by=lambda {name}: {name}.",
+                    id="backwave.E115",
+                )
+
+
+def _is_uuid_parameter(job_type: AnyJobType, name: str) -> bool:
+    parameters = job_type.parameters
+    try:
+        annotation = parameters.resolve_annotation(name)
+    except Exception:  # An annotation can be any expression, or be only for type checkers.
+        return is_annotated_as(parameters.signature.parameters[name], UUID)
+    return all(member in (UUID, NoneType) for member in iter_members(annotation))
 
 
 @register_check

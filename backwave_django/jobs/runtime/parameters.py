@@ -19,7 +19,11 @@ from typing import Any, Final, NamedTuple
 
 from backwave_django.api_suggestions import find_meant_parameters, spell_key_source
 from backwave_django.core.errors import InvalidDeclaration, InvalidOption, WrongArguments
-from backwave_django.jobs.payload.annotations import get_function_parameters, is_annotated_as
+from backwave_django.jobs.payload.annotations import (
+    get_function_parameters,
+    is_annotated_as,
+    resolve_parameter,
+)
 from backwave_django.jobs.runtime.context import JobContext
 from backwave_django.jobs.runtime.injection import (
     VARIADIC_KINDS,
@@ -267,6 +271,10 @@ class JobParameters:
     def names(self) -> list[str]:
         """The names of the parameters that callers pass, except ``*args`` and ``**kwargs``."""
         return [p.name for p in self.signature.parameters.values() if p.kind not in VARIADIC_KINDS]
+
+    def resolve_annotation(self, name: str) -> Any:
+        """Return the type of a parameter. Raises whatever its annotation raises."""
+        return resolve_parameter(self.signature.parameters[name], self._function)
 
     def check_key_source(self, option: str, source: object) -> None:
         """Raise ``InvalidOption`` unless ``source`` is a function or a parameter name."""
