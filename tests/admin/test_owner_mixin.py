@@ -3,10 +3,12 @@
 from html import unescape
 
 import pytest
+from django.contrib import admin
 from django.contrib.auth.models import Permission, User
 from django.urls import reverse
 
 from backwave_django import operations
+from backwave_django.admin import BackwaveOwnerAdminMixin
 from backwave_django.models import Job, OperatorAction
 from backwave_django.testing import Harness
 from testproject.shop.jobs import write_report
@@ -128,3 +130,21 @@ def test_each_action_needs_its_own_permission(login_with, ann, permission, allow
             assert client.post(action_url(ann, action), values).status_code == 403
             client.post(CUSTOMERS, {**values, "action": f"{action}-owner"})
     assert operations.owner_status(ann) == "open"
+
+
+@pytest.mark.filterwarnings("ignore:Overriding get_actions")
+def test_base_may_have_the_old_signature_of_get_actions(rf, admin_user, ann):
+    class WithoutDeletion(admin.ModelAdmin):
+        def get_actions(self, request):
+            actions = super().get_actions(request)
+            del actions["delete_selected"]
+            return actions
+
+    class CustomerAdmin(BackwaveOwnerAdminMixin, WithoutDeletion): ...
+
+    request = rf.get(CUSTOMERS)
+    request.user = admin_user
+    model_admin = CustomerAdmin(Customer, admin.site)
+    page = model_admin.changelist_view(request).rendered_content
+    assert ('value="close-owner"' in page, "delete_selected" in page) == (True, False)
+    assert "is open." in model_admin.change_view(request, str(ann.pk)).rendered_content

@@ -1,5 +1,6 @@
 """The mixin for the admin of a model whose rows own jobs."""
 
+import inspect
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
@@ -80,13 +81,18 @@ class BackwaveOwnerAdminMixin(_Base):
         self, request: HttpRequest, action_location: Any = ActionLocation.CHANGE_LIST
     ) -> dict[str, Any]:
         """Return the admin's own actions, and those on owners that the user may take."""
-        actions: dict[str, Any] = super().get_actions(request, action_location=action_location)
+        get_own_actions: Callable[..., dict[str, Any]] = super().get_actions
+        # Django still allows an override without this parameter, which has no actions on forms.
+        takes_location = "action_location" in inspect.signature(get_own_actions).parameters
+        location = {"action_location": action_location} if takes_location else {}
+        if action_location != ActionLocation.CHANGE_LIST:
+            return get_own_actions(request, **location) if takes_location else {}
+        actions = get_own_actions(request, **location)
         if self.actions is None or IS_POPUP_VAR in request.GET:
             return actions
         for function, permission in _LIST_ACTIONS.items():
-            action = self.get_action(function, action_location)
-            if action is not None and has_perm(request, permission):
-                actions[function.__name__] = action
+            if has_perm(request, permission):
+                actions[function.__name__] = self.get_action(function)
         return actions
 
     def render_change_form(
