@@ -22,7 +22,7 @@ from backwave_django import checks, monitor, operations
 from backwave_django.checks.databases import add_default_sqlite_options
 from backwave_django.conf import get_config, get_setting_problems
 from backwave_django.conf.celery import is_celery_turned_on
-from backwave_django.core.schedules.schedule import ScheduleSyncStatus
+from backwave_django.core.schedules.schedule import ScheduleSyncResult, ScheduleSyncStatus
 from backwave_django.jobs import ports
 from backwave_django.jobs.declare.discovery import import_job_modules
 from backwave_django.jobs.declare.overrides import JobOptionOverrides
@@ -184,8 +184,15 @@ def _sync_schedules_after_migrate(
     store = default_store()
     for row in sync_schedules(store, now=store.clock()):
         if verbosity and row.result is not ScheduleSyncStatus.UNCHANGED:
-            detail = f" ({row.detail})" if row.detail else ""
-            (stdout or sys.stdout).write(f"  Schedule {row.name}: {row.result}{detail}\n")
+            _print_schedule_change(row, stdout or sys.stdout)
+
+
+def _print_schedule_change(row: ScheduleSyncResult, stdout: TextIO) -> None:
+    detail = f" ({row.detail})" if row.detail else ""
+    stdout.write(f"  Schedule {row.name}: {row.result}{detail}\n")
+    is_changed = row.result in {ScheduleSyncStatus.UPDATED, ScheduleSyncStatus.RETIRED}
+    if is_changed and (waiting := monitor.describe_waiting_runs(row.name)):
+        stdout.write(f"    {waiting}\n")
 
 
 def _uses_backwave_task_backend() -> bool:

@@ -151,6 +151,7 @@ lazy from backwave_django.monitor.schedules import (
     ScheduledRun,
     ScheduleStatus,
     ScheduleView,
+    describe_waiting_runs,
     next_runs,
     read_manual_runs,
     read_schedule_view,

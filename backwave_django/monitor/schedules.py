@@ -17,7 +17,7 @@ from uuid import UUID
 
 from django.db.models import Q, QuerySet
 from django.utils.translation import gettext as _
-from django.utils.translation import gettext_lazy
+from django.utils.translation import gettext_lazy, ngettext
 
 from backwave_django.conf import get_config
 from backwave_django.core.bounds import ALL_QUEUES
@@ -37,7 +37,9 @@ from backwave_django.jobs.schedule_options import apply_current_job_type_options
 from backwave_django.jobs.schedules import schedules
 from backwave_django.models import Job, Queue, Schedule
 from backwave_django.monitor.blockers import is_paused
+from backwave_django.monitor.formats import format_number
 from backwave_django.monitor.labels import state_label
+from backwave_django.monitor.remedies import format_manage_command
 from backwave_django.store import default_store
 from backwave_django.store.opening import DjangoExecutor
 from backwave_django.store.sql.statements import Statement
@@ -100,6 +102,32 @@ ORDER BY created_at DESC, id DESC LIMIT {MAX_RUNS}
 """,  # noqa: S608 - a constant
     ScheduledRun,
 )
+# The first condition on the state is that of the partial index.
+_COUNT_WAITING_RUNS: Final = Statement(
+    """
+SELECT count(*) FROM {job}{index:backwave_job_schedule_live}
+WHERE schedule = %(name)s AND state IN ('scheduled', 'awaiting', 'leased') AND state = 'scheduled'
+"""
+)
+
+
+def describe_waiting_runs(name: str, *, at_least: int = 1) -> str:
+    """Say how many jobs of a schedule are waiting, and how to cancel them.
+
+    Returns ``""`` if they are fewer than ``at_least``.
+    """
+    ((count,),) = default_store().executor.fetch(_COUNT_WAITING_RUNS, {"name": name})
+    if count < at_least:
+        return ""
+    text = ngettext(
+        "%(count)s run of this schedule is waiting, and will still start. To cancel it, run: "
+        "%(command)s",
+        "%(count)s runs of this schedule are waiting, and will still start. To cancel them, run: "
+        "%(command)s",
+        count,
+    )
+    command = format_manage_command("backwave_cancel", "--schedule", name, "--state", "scheduled")
+    return text % {"count": format_number(count), "command": command}
 
 
 def read_recent_runs(schedules: Sequence[str]) -> Mapping[str, tuple[ScheduledRun, ...]]:

@@ -1,5 +1,6 @@
 """Schedules that code declares take effect with ``migrate``."""
 
+import shlex
 from datetime import timedelta
 from io import StringIO
 
@@ -10,11 +11,11 @@ from django.test import override_settings
 import backwave_django as backwave
 from backwave_django.core.errors import InvalidDeclaration
 from backwave_django.jobs.schedules import schedules
-from backwave_django.models import Schedule
+from backwave_django.models import Job, Schedule
 from backwave_django.store import default_store
 from backwave_django.store.declared_schedules import sync_schedules
 from tests.support.builders import T0
-from tests.support.factories import ScheduleFactory
+from tests.support.factories import JobFactory, ScheduleFactory
 
 pytestmark = pytest.mark.django_db
 
@@ -57,6 +58,21 @@ def test_migrate_creates_updates_and_retires():
     assert migrate() == []
     assert Schedule.objects.get(name="a").retired_at is not None
     assert Schedule.objects.get(name="b").every_seconds == 7200.0
+
+
+@pytest.mark.parametrize("still_declared", [(), ("it's on",)])
+def test_migrate_says_how_to_cancel_the_waiting_runs_of_a_changed_schedule(still_declared):
+    declare("it's on")
+    migrate()
+    JobFactory.create_batch(14, schedule="it's on")
+    other = JobFactory.create(schedule="other")
+    declare(*still_declared, every=2 * HOUR)
+    out = StringIO()
+    call_command("migrate", stdout=out)
+    note = out.getvalue().splitlines()[-1]
+    assert "14 runs of this schedule are waiting" in note
+    call_command(*shlex.split(note.partition("manage.py ")[2]), stdout=out)
+    assert list(Job.objects.exclude(state="cancelled")) == [other]
 
 
 def test_migrate_retires_the_last_schedule_of_a_project():

@@ -87,6 +87,8 @@ def schedule_page_context(
     return {
         "row": list_row,
         "view": view,
+        # A schedule that keeps up often has one waiting run.
+        "waiting": monitor.describe_waiting_runs(row.name, at_least=2 if view.next_at else 1),
         "badge": list_row.badge,
         "facts": tuple(_schedule_summary_fields(view, clock)),
         "next_runs": [

@@ -57,6 +57,19 @@ def planned(name="nightly", **values):
 # Looking
 
 
+@pytest.mark.parametrize(
+    ("count", "is_retired", "text"),
+    [(14, False, "14 runs of"), (1, True, "1 run of"), (1, False, ""), (0, True, "")],
+)
+def test_page_says_how_to_cancel_a_backlog_of_runs(admin_client, count, is_retired, text):
+    planned(retired_at=timezone.now() if is_retired else None)
+    JobFactory.create_batch(count, schedule="nightly")
+    address = reverse("admin:backwave_schedule_change", args=["nightly"])
+    page = checked_html(admin_client.get(address))
+    assert text in page
+    assert ("backwave_cancel --schedule nightly --state scheduled" in page) == bool(text)
+
+
 def test_list_shows_rule_zone_state_next_run_and_last_outcome(login_with):
     planned(cron="0 2 * * *", timezone="Europe/Zurich")
     ticks = [timezone.now() - timedelta(days=days) for days in (1, 2)]
