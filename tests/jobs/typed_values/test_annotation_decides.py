@@ -23,6 +23,8 @@ pytestmark = pytest.mark.django_db
 
 NAME = "tests.typed.take"
 TYPES = """
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
 from datetime import *
 from decimal import Decimal
 from pathlib import Path
@@ -87,12 +89,16 @@ CONVERTED = [
     ("Paid | Voided", '{"amount": 1.10}', "Paid(amount=Decimal('1.10'))"),
     ("Page[Decimal]", '{"items": [1.10]}', "Page(items=(Decimal('1.10'),))"),
     ("Bill", '{"total": 1.10, "extra": [1.10]}', "Bill(total=Decimal('1.10'), extra=[1.1])"),
+    ("Sequence[str] | str", '"ann"', "'ann'"),
     ("Any", "[1.10]", "[1.1]"),
 ]
 REFUSED = [
     ("Stay", "{}", "'value': Stay needs the key 'start'"),
     ("dict[int, str]", '{"abc": "x"}', "'value' -> .abc: "),
     ("dict[int, str]", '{"1": "x", "01": "y"}', "two of its keys"),
+    ("Sequence[str]", '"ann"', "it must be of type Sequence[str]"),
+    ("Iterable[str] | None", '"ann"', "it must be of type Iterable[str]"),
+    ("Sequence[str] | int", '"ann"', "it must be of type"),
     ("bytes", "5", "not a valid bytes"),
     ("list[str] | None", "5", "it must be of type list[str]"),
     ("int | list[str] | None", "{}", "it must be of type int | list[str] | None"),
@@ -148,6 +154,33 @@ def test_annotation_that_only_type_checkers_know_gets_a_note(deploy):
     deploy(JOB % ("", "Money"))
     assert "name 'Money' is not defined" in enqueue('["1.10"]')
     assert read_argument(Job) == "'1.10'"
+
+
+@pytest.mark.parametrize(
+    ("annotation", "text", "note"),
+    [
+        ("set[int]", "[1, 1]", "the job gets a list, because an argument cannot be of type set"),
+        ("dict[int, str]", '{"1": "a"}', "the job gets strings as keys"),
+        ("list[Path]", '["a"]', "the job gets a str, because an argument cannot be of type Path"),
+        ("Sequence[int] | dict[str, int]", "[1]", ""),
+        ("defaultdict[str, int]", "{}", "the job gets a dict"),
+        ("object", "[1]", ""),
+    ],
+)
+def test_command_says_what_the_job_gets_in_place_of_its_type(deploy, annotation, text, note):
+    deploy(TYPES, JOB % ("", annotation))
+    notes = enqueue(f"[{text}]")
+    assert note in notes
+    assert ("the job gets" in notes) == bool(note)
+
+
+@pytest.mark.slow
+def test_form_says_what_the_job_gets_and_refuses_a_string_for_a_sequence(deploy, admin_client):
+    deploy(TYPES, JOB % ("", "set[int] | Sequence[str]"))
+    form = open_run_form(admin_client)
+    assert "it must be of type" in form.post(**{"argument-value": '"ann"'}).text
+    assert "the job gets a list" in form.post(**{"argument-value": "[1, 1]"}).text
+    assert read_argument(Job) == "[1, 1]"
 
 
 def test_large_input_is_refused_before_it_is_converted(deploy):

@@ -85,7 +85,7 @@ class Converter:
     By default, the rules are those of Pydantic and msgspec. ``is_typed_in`` is for an argument that
     a person has entered, and changes two things outside the fields of classes. Spellings such as
     ``"Yes"`` for ``True`` are accepted. And a value whose annotated type cannot be stored as an
-    argument, such as a set, is checked against that type, but stays JSON data.
+    argument, such as a set, is checked against that type, but stays JSON data, with a note.
 
     With ``is_dry_run``, a dict is not turned into a dataclass or a struct. The converter only finds
     out whether it has the fields for one.
@@ -113,10 +113,10 @@ class Converter:
             return self._convert_to_annotated(value, annotation)
         if origin in COLLECTION_CLASSES and type(value) in COLLECTIONS:
             items = map_items(self.convert, value, origin, parameters)
-            return self._build_container(COLLECTION_CLASSES[origin], items)
+            return self._build_container(COLLECTION_CLASSES[origin], items, origin)
         if origin in MAPPING_CLASSES and type(value) in MAPPINGS:
             items_by_key = self._convert_mapping(value, parameters)
-            return self._build_container(MAPPING_CLASSES[origin], items_by_key)
+            return self._build_container(MAPPING_CLASSES[origin], items_by_key, origin)
         if hasattr(origin, "__required_keys__") and type(value) is dict:  # a ``TypedDict``
             return map_typed_dict(self.convert, value, annotation)
         if self._is_typed_in:
@@ -128,6 +128,10 @@ class Converter:
         converted = map_mapping(self._convert_key, self.convert, value, parameters)
         is_storable = all(isinstance(key, str) or has_typed_value(key) for key in converted)
         if self._is_typed_in and not is_storable:
+            self.notes.add(
+                "the job gets strings as keys, because an argument cannot have keys of type "
+                f"{describe(parameters[0])}"
+            )
             return dict(zip(value, converted.values(), strict=True))
         return converted
 
@@ -137,9 +141,10 @@ class Converter:
         # msgspec converts a string to a number only if it is a key.
         return next(iter(convert_with_msgspec({key: None}, dict[annotation, Any])))
 
-    def _build_container(self, cls: Any, items: Any) -> Any:
-        """Return ``cls(items)``, or just ``items`` if a typed-in argument cannot be a ``cls``."""
-        if self._is_typed_in and cls not in _ARGUMENT_CONTAINERS:
+    def _build_container(self, cls: Any, items: Any, origin: Any) -> Any:
+        """Return ``cls(items)``, or ``items`` if a typed-in argument cannot be an ``origin``."""
+        if self._is_typed_in and not (cls in _ARGUMENT_CONTAINERS and issubclass(cls, origin)):
+            self._note_substitute(items, origin)
             return items
         try:
             return cls(items)
@@ -148,16 +153,13 @@ class Converter:
 
     def _convert_typed_in(self, value: Any, annotation: Any) -> Any:
         """Convert a part of an argument that is neither a union nor a container."""
-        origin, parameters = split_generic(annotation)
+        origin = split_generic(annotation)[0]
         if origin in SPELLED_TYPES:
             if (converted := read_scalar(value, origin)) is None:
                 raise _build_type_error(annotation)
             return converted
         if origin is Any or is_protocol(origin):
             return drop_digits(value)
-        if type(value) is str and origin in COLLECTION_CLASSES and isinstance(value, origin):
-            map_items(self.convert, value, origin, parameters)  # It is a ``Sequence[str]``.
-            return value
         if origin in COLLECTION_CLASSES or origin in MAPPING_CLASSES:
             raise _build_type_error(annotation)
         # Anything else, such as a dataclass, follows the default rules. If the result cannot be
@@ -166,8 +168,18 @@ class Converter:
         converted = strict.convert(value, annotation)
         self.notes |= strict.notes
         cls: Any = type(converted)
-        is_storable = cls in SCALARS or is_typed_class(cls)
-        return converted if is_storable else drop_digits(value)
+        if cls in SCALARS or is_typed_class(cls):
+            return converted
+        plain = drop_digits(value)
+        if type(plain) is not cls:
+            self._note_substitute(plain, annotation)
+        return plain
+
+    def _note_substitute(self, value: Any, annotation: Any) -> None:
+        self.notes.add(
+            f"the job gets a {type(value).__name__}, because an argument cannot be of type "
+            f"{describe(annotation)}"
+        )
 
     def _convert_whole(self, value: Any, annotation: Any) -> Any:
         """Convert a value that ``convert`` does not take apart, by the default rules."""
