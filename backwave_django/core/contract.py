@@ -652,7 +652,7 @@ class Store(Protocol):
     def set_limit(
         self, key: str, *, actor: Actor, now: datetime, **change: Unpack[LimitChange]
     ) -> None:
-        """Limit a queue (``queue:NAME``), a limit key or a pattern. Audited.
+        """Limit a queue (``queue:NAME``), a limit key or a pattern. A change is audited.
 
         ``number`` is how many jobs run at the same time, ``rate`` how many start in a period,
         retries included. ``strict`` says whether that rate is strict. A value that is not passed
@@ -670,7 +670,7 @@ class Store(Protocol):
         """
 
     def set_window(self, queue: str, window: str | None, *, actor: Actor, now: datetime) -> None:
-        """Open ``queue`` only at the local times of ``window``. Audited.
+        """Open ``queue`` only at the local times of ``window``. A change is audited.
 
         ``None`` removes the operators' window: the declared window applies again. Running jobs
         continue. Raises ``InvalidOption`` for an invalid window.

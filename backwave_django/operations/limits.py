@@ -38,7 +38,7 @@ def set_limit(
 
     ``key`` is a limit key, a pattern like ``tenant:*``, or ``queue:NAME`` for a queue. A
     value that is not given does not change. ``None`` removes the operators' limit: the declared
-    one applies again, if any.
+    one applies again, if any. A call that changes nothing leaves no entry in the audit log.
 
     ``strict`` says whether the operators' rate is strict. Raises ``InvalidOption`` if there is no
     such rate, and for ``strict=False`` if it overrides a strict rate.

@@ -98,9 +98,11 @@ def set_limit(
         after = apply_limit_change(before, change)
         if after == UNLIMITED:
             session.executor.execute(_DELETE_LIMIT, row)
-        else:
+        elif after != before:
             # The table has the same two values as the audit log: ``limit`` and ``rate``.
             session.executor.execute(_UPSERT_LIMIT, {**row, **limit_to_audit_values(after)})
+        if after == before:
+            return
         record_limit_change(session, key)
         audit.add_entry(
             "set_limit",
@@ -163,5 +165,7 @@ def set_window(
     with audited_transaction(session, actor, now) as audit:
         session.executor.execute(ENSURE_QUEUE_ROW, {"queue": queue})
         ((before,),) = session.executor.fetch(_LOCK_QUEUE_WINDOW, {"queue": queue})
+        if normalized == before:
+            return
         session.executor.execute(_UPDATE_QUEUE_WINDOW, {"queue": queue, "window": normalized})
         audit.add_entry("set_window", ("queue", queue), {"window": before}, {"window": normalized})

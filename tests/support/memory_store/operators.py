@@ -269,12 +269,15 @@ class OperatorActions:
         after = None if window is None else str(Window.parse(window))
         row = self._tables.queue(queue)
         before, row.window = row.window, after
-        self._audit("set_window", ("queue", queue), {"window": before}, {"window": after})
+        if after != before:
+            self._audit("set_window", ("queue", queue), {"window": before}, {"window": after})
 
     def set_limit(self, key: str, change: LimitChange) -> None:
         """Limit a queue, a limit key or a pattern. An entry with no limit left is deleted."""
         before = self._tables.limits.get(key, UNLIMITED)
         after = apply_limit_change(before, change)
+        if after == before:
+            return
         self._tables.limits.pop(key, None)
         self._tables.limit_changes.append(key)
         if after != UNLIMITED:
