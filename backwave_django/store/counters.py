@@ -19,7 +19,14 @@ _INSERT_COUNTER: Final = Statement(
 _UPDATE_COUNTER: Final = Statement("UPDATE {counter} SET value = %(value)s WHERE name = %(name)s")
 
 
-def try_take_next_number(session: Session, name: str, *, now: datetime) -> int | None:
+def to_microseconds(instant: datetime) -> int:
+    """Return an instant on the scale of the counters."""
+    return int(instant.timestamp() * 1e6)
+
+
+def try_take_next_number(
+    session: Session, name: str, *, now: datetime, at_least: int = 1
+) -> int | None:
     """Return a counter's next number, or ``None`` if another transaction has taken one.
 
     Call this inside a transaction.
@@ -30,10 +37,10 @@ def try_take_next_number(session: Session, name: str, *, now: datetime) -> int |
     if not (locked or executor.fetch(_SELECT_COUNTER, {"name": name})):
         # A counter begins at the current time in microseconds, so that its numbers keep growing
         # even if its row was lost.
-        executor.execute(_INSERT_COUNTER, {"name": name, "value": int(now.timestamp() * 1e6)})
+        executor.execute(_INSERT_COUNTER, {"name": name, "value": to_microseconds(now)})
         locked = executor.fetch(_TRY_LOCK_COUNTER, {"name": name})
     if not locked:
         return None
-    number = max(int(locked[0][0]), 0) + 1
+    number = max(int(locked[0][0]) + 1, at_least)
     executor.execute(_UPDATE_COUNTER, {"name": name, "value": number})
     return number

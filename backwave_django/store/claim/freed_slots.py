@@ -79,7 +79,7 @@ def announce_freed_slots(session: Session, *, now: datetime) -> tuple[set[str], 
         if number := try_take_change_number(session, now=now):
             locked = executor.fetch(_TRY_LOCK_ENDED_KEEPERS, {"found": [job.id for job in ended]})
             keys = {slot_key(job.kept_key) for job in locked}
-            save_changes_of_slot_keys(session, keys, number=number)
+            save_changes_of_slot_keys(session, keys, number=number, now=now)
             clear_kept_keys(session, [job.id for job in locked])
     has_more = bool(locked) and len(ended) == MAX_BATCH
     return {slot_key(job.kept_key) for job in ended}, has_more

@@ -10,6 +10,8 @@ from backwave_django import monitor, operations
 from backwave_django.core.errors import InvalidDeclaration
 from backwave_django.core.groups import PumpStopConditions
 from backwave_django.models import Job
+from backwave_django.models.queue import LimitChange
+from backwave_django.store import default_store
 from backwave_django.testing import Harness
 from tests.support.factories import PumpFactory
 from tests.support.pumps.running import RunningNode
@@ -408,3 +410,14 @@ def test_drain_ends_while_jobs_wait_behind_a_sleeping_keeper():
     with RunningNode(stop=PumpStopConditions(when_idle=True)) as node:
         node.join()
     assert started == ["a"]
+
+
+def test_changes_that_an_operators_deletion_records_are_purged(harness):
+    job = deploy(kept())
+    for shop in range(3):
+        (handle,) = enqueue(job, "a", harness, shop=shop)
+        operations.cancel([handle.id], actor="maria")
+        operations.delete([handle.id], actor="maria")
+    for hours, expected in ((0, 3), (1, 3), (3, 0)):
+        default_store().purge(limit=100, now=harness.now + hours * HOUR)
+        assert LimitChange.objects.count() == expected

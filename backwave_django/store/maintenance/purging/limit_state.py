@@ -1,9 +1,10 @@
-"""Purges the rate buckets, holds and reservations that no longer affect any job."""
+"""Purges the rate buckets, holds, reservations and limit changes that affect no job any more."""
 
 from datetime import datetime
 from typing import Any, Final
 
 from backwave_django.core.bounds import HOLD_AND_RESERVATION_RETENTION, PURGE_BATCH, PURGE_INTERVAL
+from backwave_django.store.limit_changes import purge_limit_changes
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
@@ -26,7 +27,7 @@ _DELETE_ENDED_RESERVATIONS: Final = _delete_batch("reservation", "until")
 
 
 def purge_limit_state(session: Session, *, now: datetime) -> None:
-    """Delete a batch of old rows from each of the three tables.
+    """Delete a batch of old rows from each of these tables.
 
     A claim may have to wait for these rows, so call this outside the purge's long transaction.
     """
@@ -36,3 +37,4 @@ def purge_limit_state(session: Session, *, now: datetime) -> None:
         (_DELETE_ENDED_RESERVATIONS, HOLD_AND_RESERVATION_RETENTION),
     ):
         session.executor.execute(statement, {"horizon": now - kept_for, "most": PURGE_BATCH})
+    purge_limit_changes(session, now=now)
