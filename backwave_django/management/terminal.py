@@ -8,7 +8,7 @@ import sys
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, TextIO
 
 from django.core.management.base import BaseCommand, CommandError, OutputWrapper, SystemCheckError
 from django.core.management.color import Style
@@ -83,14 +83,14 @@ class EscapedOutputCommand(BaseCommand):
             raise
 
 
-def discard_unwritten_output() -> None:
-    """Drop what standard output could not write, or else each later flush would fail again."""
+def discard_unwritten_output(stream: TextIO) -> None:
+    """Drop what a standard stream could not write, or else each later flush would fail again."""
     with suppress(OSError, ValueError), Path(os.devnull).open("wb") as nowhere:
-        descriptor = sys.stdout.fileno()
+        descriptor = stream.fileno()
         original = os.dup(descriptor)
         try:
             os.dup2(nowhere.fileno(), descriptor)
-            sys.stdout.flush()
+            stream.flush()
         finally:
             os.dup2(original, descriptor)
             os.close(original)

@@ -157,16 +157,25 @@ class Command(BaseCommand):
         """
         if self._is_run_from_command_line():
             set_default_network_timeouts()
-        check = super().check
-        if self._has_parent_shown_warnings:
-            # The checks raise their errors, so only their warnings are dropped.
-            check = BaseCommand(stderr=StringIO()).check
         with suppress(ConfigurationError):  # a check reports it, with its id
             config = get_config()
             connect_to_jobs_database(config)
             with outage_as_command_error(config):
-                check(tags=[SERVER_CHECK_TAG], databases=[config.database])
-        check(*args, **kwargs)
+                self._run_checks(tags=[SERVER_CHECK_TAG], databases=[config.database])
+        self._run_checks(*args, **kwargs)
+
+    def _run_checks(self, *args: Any, **kwargs: Any) -> None:
+        """Raise the errors of system checks, and print their warnings if that is possible."""
+        warnings = StringIO()
+        command = BaseCommand(stderr=warnings)
+        command.stdout = self.stdout
+        command.style = self.style
+        command.check(*args, **kwargs)
+        if warnings.getvalue() and not self._has_parent_shown_warnings:
+            try:
+                self.stderr.write(warnings.getvalue(), style_func=str)
+            except OSError:  # A full disk is no reason to run no jobs.
+                discard_unwritten_output(sys.stderr)
 
     def handle(self, *args: Any, **options: Any) -> None:
         """Run the pumps, and exit with one of the codes in ``EPILOG``."""
@@ -241,7 +250,7 @@ class Command(BaseCommand):
         try:
             self._print_plan(plan, config, options)
         except OSError:  # A full disk is no reason to run no jobs.
-            discard_unwritten_output()
+            discard_unwritten_output(sys.stdout)
         if os.getpid() == 1:
             logger.warning(PID_1_WARNING)
         runner = self._create_runner(plan, config, options)
@@ -403,6 +412,8 @@ class Command(BaseCommand):
             # A job's thread that never ends, or a pool with a stuck task, would keep the
             # interpreter from exiting. All output has been flushed.
             os._exit(code)
+        if self._is_run_from_command_line():
+            _flush_or_discard_output()
         if code:
             raise SystemExit(code)
 
@@ -468,6 +479,15 @@ def _log_to_stderr() -> None:
     log.addHandler(handler)
     if log.level == logging.NOTSET:
         log.setLevel(logging.INFO)
+
+
+def _flush_or_discard_output() -> None:
+    """Leave no output that cannot be written, because Python would then exit with 120."""
+    for stream in (sys.stdout, sys.stderr):
+        try:
+            stream.flush()
+        except OSError, ValueError:  # A job may have closed it.
+            discard_unwritten_output(stream)
 
 
 def _has_lingering_threads() -> bool:

@@ -291,7 +291,8 @@ class ParentProcess:
                 drain_for_reload()
                 return
             if request != _DRAIN_REQUEST:
-                sys.stderr.write("backwave: the parent process has died, shutting down\n")
+                with suppress(OSError):  # A full disk must not prevent the shutdown.
+                    sys.stderr.write("backwave: the parent process has died, shutting down\n")
             drain()
             if dies_with_parent:
                 # The socket closes when the parent dies, which may be later during the drain.
