@@ -421,3 +421,13 @@ def test_changes_that_an_operators_deletion_records_are_purged(harness):
     for hours, expected in ((0, 3), (1, 3), (3, 0)):
         default_store().purge(limit=100, now=harness.now + hours * HOUR)
         assert LimitChange.objects.count() == expected
+
+
+@pytest.mark.parametrize(
+    ("others", "longest"), [([], 168), ([backwave.Limit("b", 1)], 169 - 2 - 1)]
+)
+def test_longest_key_is_the_documented_one(others, longest):
+    job = deploy([kept(key="k*"), *others])
+    job.enqueue("a", shop="s" * (longest - 1))
+    with pytest.raises(backwave.InvalidOption, match="shorten"):
+        job.enqueue("a", shop="s" * longest)

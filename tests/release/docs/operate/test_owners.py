@@ -21,7 +21,9 @@ def customer(project, harness, settings):
 
 def test_customer_gets_a_farewell_and_a_refund_and_is_then_forgotten(project, harness, customer):
     refunds = []
-    project.module("accounts", billing=SimpleNamespace(refund=refunds.append))
+    project.module(
+        "accounts", billing=SimpleNamespace(refund=lambda job_id, **_key: refunds.append(job_id))
+    )
     project.run(GUIDE.block("def send_report"))
     jobs = project.run(GUIDE.block("def refund_report"))
     project.run(GUIDE.block("def cancel_account"))

@@ -51,7 +51,10 @@ def test_retry_holds_up_only_its_own_account(accounts, harness):
     harness.fail_next(accounts.book)
     accounts.book.enqueue_many([(1, 10), (1, 11), (2, 20)])
     harness.advance(minutes=1)
-    assert accounts.ledger.book.mock_calls == [call(2, 20), call(1, 10), call(1, 11)]
+    assert accounts.ledger.book.mock_calls == [
+        call(account, entry, idempotency_key=f"entry-{entry}")
+        for account, entry in [(2, 20), (1, 10), (1, 11)]
+    ]
 
 
 def test_burst_is_one_job_that_waits_a_minute_at_most(catalog, harness):

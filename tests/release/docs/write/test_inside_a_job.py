@@ -31,8 +31,9 @@ def test_output_is_kept_after_a_failure(jobs, harness):
     harness.raises = False
     jobs.carrier.register.return_value = "P-1"
     jobs.carrier.request_pickup.side_effect = ConnectionError
-    job = jobs.ship.options(max_attempts=1).enqueue(7).wait(1)
+    job = jobs.ship.options(max_attempts=2).enqueue(7).wait(60)
     assert (job.state, job.output) == ("dead_lettered", {"parcel": "P-1"})
+    assert (jobs.carrier.register.call_count, jobs.carrier.request_pickup.call_count) == (1, 2)
 
 
 @pytest.mark.django_db
@@ -43,7 +44,8 @@ def test_each_attempt_gets_a_new_service(project, settings):
         def __init__(self):
             made.append(self)
 
-        def charge(self, order_id):
+        def charge(self, order_id, *, idempotency_key):
+            assert idempotency_key == f"order-{order_id}"
             return f"charged {order_id}"
 
     project.module("payments.gateway", PaymentGateway=PaymentGateway)

@@ -159,9 +159,32 @@ def test_waiting_job_gives_up_its_limit_but_not_its_place_in_line(harness, optio
 def test_shop_has_two_exports_under_way(project, harness):
     files = Mock(write=Mock(return_value=None))
     project.module("exports", files=files)
-    first, *_others = project.run(GUIDE.block("def export")).export.enqueue_many([(1,)] * 4)
+    first, second, *others = project.run(GUIDE.block("def export")).export.enqueue_many([(1,)] * 4)
     harness.run_until_idle()
     assert files.write.call_count == 2
-    first.send("approval")
+    first.send("approval", "approved")
+    second.send("approval", "refused")
     harness.run_until_idle()
-    assert (files.write.call_count, files.publish.call_count) == (3, 1)
+    assert (files.write.call_count, files.publish.call_count) == (4, 1)
+    harness.advance(days=1)
+    assert ({each.refresh().state for each in others}, files.publish.call_count) == (
+        {"succeeded"},
+        1,
+    )
+
+
+def test_retry_of_a_payment_has_the_same_idempotency_key(project, charge, harness):
+    harness.raises = False
+    call_gateway = project.module("orders").gateway.charge
+    call_gateway.side_effect = [TimeoutError, None]
+    charge.enqueue(7).wait(60)
+    assert [each.kwargs for each in call_gateway.mock_calls] == [{"idempotency_key": "order-7"}] * 2
+
+
+@pytest.mark.parametrize(("plans", "running"), [(["pro"], 5), (["pro", "free"], 2)])
+def test_plan_decides_the_limit_of_a_customer(project, billing, harness, plans, running):
+    change_plan = project.run(GUIDE.block("def change_plan")).change_plan
+    for plan in plans:
+        change_plan(Mock(pk=7), plan)
+    billing.bill.enqueue_many([(7, number) for number in range(9)])
+    assert harness.crash_pump() == running

@@ -146,3 +146,19 @@ def test_only_a_requeue_from_the_beginning_drops_the_old_prices(project, harness
     backwave.operations.requeue([job.id], actor="maria", **start)
     harness.advance(minutes=1)
     assert sorted(job.refresh().output) == prices
+
+
+@pytest.mark.parametrize(
+    ("default", "old_mails"), [("False", ["tips", "offer"]), ("True", ["tips", "greeting"])]
+)
+def test_default_keeps_new_steps_from_waiting_jobs(project, harness, default, old_mails):
+    sent = {1: [], 2: []}
+    mails = Mock(send=lambda user_id, name: sent[user_id].append(name))
+    project.module("accounts", mails=mails)
+    code = GUIDE.block("def onboard")
+    project.run(code).onboard.enqueue(1)
+    harness.advance(days=7)
+    onboard = project.run(code.replace("bool = False", f"bool = {default}")).onboard
+    onboard.enqueue(2, greets=True)
+    harness.advance(days=7)
+    assert sent == {1: old_mails, 2: ["greeting", "tips"]}

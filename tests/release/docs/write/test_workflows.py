@@ -34,7 +34,7 @@ def test_chain_and_parallel_wait_for_all_their_parents(project, jobs, harness):
     jobs.warehouse.has_stock.side_effect = lambda order_id: order_id != 4
     project.run(GUIDE.block("backwave.chain"))
     assert harness.run_until_idle() == 5
-    assert jobs.bank.charge.mock_calls == [call(1)]
+    assert jobs.bank.charge.mock_calls == [call(1, idempotency_key="order-1")]
 
 
 @pytest.mark.parametrize(("in_stock", "state"), [(True, "succeeded"), (False, "cancelled")])
