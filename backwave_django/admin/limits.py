@@ -33,7 +33,6 @@ from backwave_django.core.limits.keys import (
     UNLIMITED,
     LimitChange,
     LimitSpec,
-    apply_limit_change,
     is_pattern,
     parse_queue_key,
 )
@@ -125,15 +124,7 @@ def _set_limit_if_changed(key: str, values: Mapping[str, Any], **actor_and_now: 
     change: LimitChange = {"number": values["number"], "rate": values["rate"].strip() or None}
     if values["strict"] is not None:
         change["strict"] = values["strict"]
-    before = _read_operator_limit(key)
-    if apply_limit_change(before, change) == before:
-        effective = monitor.read_limit_views([key], clock=actor_and_now["now"])[key]
-        # The operator's limit would not change. But if the user chose "Not strict", and the rate is
-        # strict because of one that it overrides, go on to ``set_limit``, which explains that.
-        if not (values["strict"] is False and is_strict(effective.rate)):
-            return False
-    operations.set_limit(key, **change, **actor_and_now)
-    return True
+    return operations.set_limit(key, **change, **actor_and_now)
 
 
 def _set_limit(

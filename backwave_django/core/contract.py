@@ -651,14 +651,15 @@ class Store(Protocol):
 
     def set_limit(
         self, key: str, *, actor: Actor, now: datetime, **change: Unpack[LimitChange]
-    ) -> None:
+    ) -> bool:
         """Limit a queue (``queue:NAME``), a limit key or a pattern. A change is audited.
 
         ``number`` is how many jobs run at the same time, ``rate`` how many start in a period,
         retries included. ``strict`` says whether that rate is strict. A value that is not passed
         stays as it is. ``None`` removes the operators' value: a pattern's or a declared limit
         applies again. The change applies to claims that begin after this commits; running jobs
-        continue under a lower limit. Raises ``InvalidOption`` for an invalid value.
+        continue under a lower limit. Return whether anything has changed. Raises ``InvalidOption``
+        for an invalid value.
         """
 
     def lift_hold(self, key: str, *, actor: Actor, now: datetime) -> bool:

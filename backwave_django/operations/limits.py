@@ -33,25 +33,28 @@ def set_limit(
     reason: str = "",
     now: datetime | None = None,
     **change: Unpack[LimitChange],
-) -> None:
+) -> bool:
     """Limit how many jobs run at the same time (``number``), start in a period (``rate``), or both.
 
     ``key`` is a limit key, a pattern like ``tenant:*``, or ``queue:NAME`` for a queue. A
     value that is not given does not change. ``None`` removes the operators' limit: the declared
-    one applies again, if any. A call that changes nothing leaves no entry in the audit log.
+    one applies again, if any. Returns whether anything has changed. Only a change gets an entry in
+    the audit log.
 
     ``strict`` says whether the operators' rate is strict. Raises ``InvalidOption`` if there is no
     such rate, and for ``strict=False`` if it overrides a strict rate.
 
     >>> backwave.operations.set_limit("tenant:42", number=2, rate="10/minute", actor="maria")
+    True
     """
     actor = to_actor(actor, reason)
     now = to_time(now)
     _validate_limit_change(change)
     key = _validate_limit_key(key, is_removal=all(value is None for value in change.values()))
     _check_override_of_strict_rate(key, change)
-    default_store().set_limit(key, actor=actor, now=now, **change)
+    has_changed = default_store().set_limit(key, actor=actor, now=now, **change)
     default_store().warn_of_unknown_limit_key(key, actor)
+    return has_changed
 
 
 @releases_pooled_connection

@@ -116,6 +116,8 @@ def test_limit_is_set_and_lifted():
     assert (out, limits()) == ("Changed the limit of queue mail. No limit applies.\n", {})
     out = run("backwave_limit", "--key=gateway", 2, "--reason=x")
     assert out == "Changed the limit of key gateway. Concurrency limit: 2. Set by an operator.\n"
+    out = run("backwave_limit", "--key=gateway", 2, "--reason=x")
+    assert out.startswith("The limit of key gateway is unchanged.")
     for number in (-1, 2**31):
         with pytest.raises(CommandError, match="from 0 to"):
             run("backwave_limit", "--reason=x", "--queue=mail", "--", number)

@@ -131,11 +131,16 @@ class Command(DatabaseCommand):
         else:
             key = queue_key(queue)
         now = monitor.database_clock()
-        operations.set_limit(key, actor=actor_from_options(options), now=now, **change)
+        has_changed = operations.set_limit(
+            key, actor=actor_from_options(options), now=now, **change
+        )
         view = monitor.read_limit_views([key], clock=now)[key]
         subject = f"key {key}" if queue is None else f"queue {queue}"
         notes = " ".join(monitor.describe_limits(view)) or "No limit applies."
-        self.stdout.write(f"Changed the limit of {subject}. {notes}")
+        if has_changed:
+            self.stdout.write(f"Changed the limit of {subject}. {notes}")
+        else:
+            self.stdout.write(f"The limit of {subject} is unchanged. {notes}")
         for note in unknown_key_warnings(view):
             self.stderr.write(note)
 

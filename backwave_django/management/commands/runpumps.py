@@ -483,7 +483,7 @@ def _log_to_stderr() -> None:
 
 def _flush_or_discard_output() -> None:
     """Leave no output that cannot be written, because Python would then exit with 120."""
-    for stream in (sys.stdout, sys.stderr):
+    for stream in filter(None, (sys.stdout, sys.stderr)):
         try:
             stream.flush()
         except OSError, ValueError:  # A job may have closed it.

@@ -85,7 +85,7 @@ _SELECT_OUTCOMES_OF_OUTAGE: Final = Statement(
 
 def set_limit(
     session: Session, key: str, *, actor: Actor, now: datetime, **change: Unpack[LimitChange]
-) -> None:
+) -> bool:
     """Limit a queue, a limit key or a pattern; see ``Store.set_limit``."""
     row = {"key": key, "source": limit_source_for_key(key)}
     with audited_transaction(session, actor, now) as audit:
@@ -102,7 +102,7 @@ def set_limit(
             # The table has the same two values as the audit log: ``limit`` and ``rate``.
             session.executor.execute(_UPSERT_LIMIT, {**row, **limit_to_audit_values(after)})
         if after == before:
-            return
+            return False
         record_limit_change(session, key)
         audit.add_entry(
             "set_limit",
@@ -110,6 +110,7 @@ def set_limit(
             limit_to_audit_values(before),
             limit_to_audit_values(after),
         )
+    return True
 
 
 @retry_after_deadlock

@@ -364,9 +364,9 @@ def test_run_now_is_audited(store: Store, observe: Observe) -> None:
 
 
 def test_limit_or_window_that_stays_the_same_is_not_audited(store: Store, observe: Observe) -> None:
-    for _ in range(2):
-        store.set_limit("tenant:1", number=2, rate="5/second", actor=ACTOR, now=NOW)
-        store.set_limit("tenant:2", number=None, actor=ACTOR, now=NOW)
+    for is_new in (True, False):
+        assert store.set_limit("tenant:1", number=2, rate="5/s", actor=ACTOR, now=NOW) is is_new
+        assert not store.set_limit("tenant:2", number=None, actor=ACTOR, now=NOW)
         store.set_window("mail", "20:00-06:00 UTC", actor=ACTOR, now=NOW)
     assert [row[:3] for row in audited(observe())] == [
         ("set_limit", "limit_key", "tenant:1"),

@@ -272,12 +272,12 @@ class OperatorActions:
         if after != before:
             self._audit("set_window", ("queue", queue), {"window": before}, {"window": after})
 
-    def set_limit(self, key: str, change: LimitChange) -> None:
+    def set_limit(self, key: str, change: LimitChange) -> bool:
         """Limit a queue, a limit key or a pattern. An entry with no limit left is deleted."""
         before = self._tables.limits.get(key, UNLIMITED)
         after = apply_limit_change(before, change)
         if after == before:
-            return
+            return False
         self._tables.limits.pop(key, None)
         self._tables.limit_changes.append(key)
         if after != UNLIMITED:
@@ -287,6 +287,7 @@ class OperatorActions:
         self._audit(
             "set_limit", target, limit_to_audit_values(before), limit_to_audit_values(after)
         )
+        return True
 
     def lift_hold(self, key: str) -> bool:
         """End the hold of a key, if it has one."""

@@ -380,9 +380,9 @@ class MemoryStore:
 
     def set_limit(
         self, key: str, *, actor: Actor, now: datetime, **change: Unpack[LimitChange]
-    ) -> None:
+    ) -> bool:
         """See ``Store.set_limit``."""
-        self._operator_actions(actor, now).set_limit(key, change)
+        return self._operator_actions(actor, now).set_limit(key, change)
 
     def lift_hold(self, key: str, *, actor: Actor, now: datetime) -> bool:
         """See ``Store.lift_hold``."""

@@ -93,6 +93,8 @@ class Operator:
         names = [str(target) for target in targets]
         self._journal.write("operator.asked", label=self._label, action=action, targets=names)
         answer = operation(actor, now)
+        if action == "set_limit" and not answer:
+            names = []  # Nothing has changed, so the audit log must have no entry.
         results = (
             [job_result.result.value for job_result in answer] if isinstance(answer, tuple) else []
         )
