@@ -12,7 +12,6 @@ from django.apps import AppConfig
 from django.conf import settings
 from django.core.signals import request_finished, setting_changed
 from django.db import connections
-from django.db.models import Model, QuerySet
 from django.db.models.signals import post_migrate, pre_migrate
 from django.utils.module_loading import import_string
 lazy from django.db.migrations import Migration
@@ -22,24 +21,22 @@ from backwave_django import checks, monitor, operations
 from backwave_django.checks.databases import add_default_sqlite_options
 from backwave_django.conf import get_config, get_setting_problems
 from backwave_django.conf.celery import is_celery_turned_on
-from backwave_django.core.schedules.schedule import ScheduleSyncResult, ScheduleSyncStatus
 from backwave_django.jobs import ports
 from backwave_django.jobs.declare.discovery import import_job_modules
 from backwave_django.jobs.declare.overrides import JobOptionOverrides
 from backwave_django.jobs.declare.registry import MAIL_TYPE, AnyJobType, registry
 from backwave_django.jobs.runtime import carried
-from backwave_django.jobs.schedules import schedules
 from backwave_django.jobs.tags import carry_hooks
 from backwave_django.jobs.tasks.adapter import find_task_job_by_path
 from backwave_django.operations.trial_requeues import REQUEUE_REMAINING_JOB_TYPE
 from backwave_django.store import default_store
 from backwave_django.store.pooled import ConnectionReleasingProxy, has_pool
 lazy from backwave_django.alerting import check_alerts_after_request
+lazy from backwave_django.management.after_migrate import store_declarations
 lazy from backwave_django.migrations._mysql import fit_unmigrated
 lazy from backwave_django.migrations._order import put_first
 lazy from backwave_django.migrations._resuming import make_resumable
 lazy from backwave_django.monitor.migrations import find_unapplied
-lazy from backwave_django.store.declared_schedules import sync_schedules
 lazy from backwave_django.tasks import BackwaveBackend
 
 #: The prefixes of Django's own backends, which need not be imported to rule them out.
@@ -61,7 +58,7 @@ def set_up_backwave(app: AppConfig) -> None:
     import_job_modules(excluded_app=app)
     pre_migrate.connect(_prepare_backwave_migrations, sender=app)
     post_migrate.connect(_adjust_unmigrated_mysql_tables, sender=app)
-    post_migrate.connect(_sync_schedules_after_migrate, sender=app)
+    post_migrate.connect(_store_declarations_after_migrate, sender=app)
     _toggle_optional_features()
     setting_changed.connect(_toggle_optional_features)
     if is_celery_turned_on():
@@ -161,7 +158,7 @@ def _has_valid_setting(key: str) -> bool:
     )
 
 
-def _sync_schedules_after_migrate(
+def _store_declarations_after_migrate(
     *,
     app_config: AppConfig,
     using: str,
@@ -169,7 +166,7 @@ def _sync_schedules_after_migrate(
     stdout: TextIO | None = None,
     **_: object,
 ) -> None:
-    """Store the schedules that code declares, once the database has all our tables.
+    """Store the declared retention periods and schedules, once the database has all our tables.
 
     ``flush`` also sends ``post_migrate``, without ``stdout``. The creation of a tenant sends it
     too, and is ignored, because its web process may have older code than the schedules.
@@ -177,22 +174,9 @@ def _sync_schedules_after_migrate(
     is_jobs_database = using == get_config().database and carried.current_tenant_schema() is None
     if not is_jobs_database or find_unapplied(connections[using]):
         return
-    # Each test run migrates, so a project without schedules is spared the import of the store.
-    stored_schedules: QuerySet[Model] = QuerySet(app_config.get_model("Schedule"), using=using)
-    if not schedules.specs() and not stored_schedules.exists():
-        return
-    store = default_store()
-    for row in sync_schedules(store, now=store.clock()):
-        if verbosity and row.result is not ScheduleSyncStatus.UNCHANGED:
-            _print_schedule_change(row, stdout or sys.stdout)
-
-
-def _print_schedule_change(row: ScheduleSyncResult, stdout: TextIO) -> None:
-    detail = f" ({row.detail})" if row.detail else ""
-    stdout.write(f"  Schedule {row.name}: {row.result}{detail}\n")
-    is_changed = row.result in {ScheduleSyncStatus.UPDATED, ScheduleSyncStatus.RETIRED}
-    if is_changed and (waiting := monitor.describe_waiting_runs(row.name)):
-        stdout.write(f"    {waiting}\n")
+    for line in store_declarations(app_config, using):
+        if verbosity:
+            (stdout or sys.stdout).write(f"  {line}\n")
 
 
 def _uses_backwave_task_backend() -> bool:

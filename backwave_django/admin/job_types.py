@@ -39,6 +39,7 @@ lazy from backwave_django.monitor.call_sizes import (
     read_usual_call_size,
 )
 lazy from backwave_django.monitor.isolation import describe_isolation
+lazy from backwave_django.monitor.retention import describe_type_retention
 
 #: The maximum number of types in the list.
 MAX_SHOWN: Final = 200
@@ -213,6 +214,8 @@ class JobTypeAdmin(SinglePageListAdmin, RowActionsAdmin):
         query = urlencode({"type": target.name})
         jobs_url = f"{self.url('changelist', model='job')}?{query}"
         description = _describe_job_type(target)
+        queue = target.declared.queue if target.declared else ""
+        description.append(describe_type_retention(target.name, queue=queue))
         notes = [
             *_describe_pause(target, clock=clock),
             *describe_isolation(target.name, clock=clock),

@@ -65,6 +65,8 @@ MAX_SETTLED_IN_REPORT = 1_000
 #: Rows that one maintenance command touches, so that ordinary claims alternate with it.
 SWEEP_BATCH = 500
 PURGE_BATCH = 1_000
+#: The purge leaves an unfinished job this many of its snoozed attempts. An index has this number.
+KEPT_SNOOZES = 100
 #: How many schedules a pump checks for edits in each round of maintenance, due or not.
 SCHEDULE_EDIT_CHECK_BATCH = 50
 #: How many due schedules a pump reads in one call, and updates in one transaction.

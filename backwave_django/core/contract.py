@@ -44,8 +44,10 @@ from backwave_django.core.lifecycle.leases import (
     PumpStatus,
 )
 from backwave_django.core.lifecycle.outcomes import Outcome, ReportedOutcome
+from backwave_django.core.lifecycle.retention import DeclaredPeriods
 from backwave_django.core.lifecycle.retries import RetryPolicies
 from backwave_django.core.lifecycle.trials import TrialRequest, TrialResult
+from backwave_django.core.lifecycle.type_retention import RuleChange
 from backwave_django.core.lifecycle.workflows import NewWorkflow, RetryScope
 from backwave_django.core.limits.keys import DeclaredLimits, LimitChange
 from backwave_django.core.limits.permits import PermitRequest, PermitResult, StrictRate
@@ -468,7 +470,10 @@ class Store(Protocol):
         """
 
     def purge(self, *, limit: int, now: datetime) -> SweepResult:
-        """Delete ended jobs past their retention, oldest first, with all their related rows.
+        """Delete ended jobs past their retention, with all their related rows.
+
+        ``build_job_periods`` gives each job's period. The jobs go in the order of their states,
+        queues and types, and within those the oldest first.
 
         A job stays while an unfinished or requeueable job needs it, and up to a day longer. The
         store also deletes old operator actions, long unseen pumps without leases, and token buckets
@@ -477,6 +482,16 @@ class Store(Protocol):
 
         The newest succeeded run of a schedule stays too, unless its retention is 0, or the schedule
         is retired, deleted or has a ``shape``. That run does not keep its parts.
+        """
+
+    def declare_retention(
+        self, declared: DeclaredPeriods, *, owner: str, may_shorten: bool, now: datetime
+    ) -> tuple[RuleChange, ...]:
+        """Store the periods of an owner's job types, and return the changes.
+
+        Without ``may_shorten``, no stored rule gets shorter, even if others write at the same time.
+        With it, ``declared`` must have all the owner's types. The rules of another type are then
+        deleted, unless it still has jobs, or a running pump knows it.
         """
 
     def cancel(

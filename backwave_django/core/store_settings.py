@@ -4,12 +4,13 @@ They are separate from the store's contract because every process loads them, wh
 need the contract.
 """
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import timedelta
 
 from backwave_django.core.bounds import MAX_ENVIRONMENT_CHARS
 from backwave_django.core.lifecycle.observers import NO_OBSERVERS, Observers
-from backwave_django.core.lifecycle.retention import Retention
+from backwave_django.core.lifecycle.retention import DeclaredPeriods, Retention
 from backwave_django.core.settings.fields import NestedSection, SettingsSection, setting
 from backwave_django.core.settings.validators import (
     allow_none,
@@ -20,7 +21,7 @@ from backwave_django.core.settings.validators import (
 
 @dataclass(frozen=True, kw_only=True)
 class StoreSettings(SettingsSection):
-    """The settings of a store, and the observers of its jobs."""
+    """The settings of a store, and what its process has declared."""
 
     unroutable_grace: timedelta = setting(
         duration_validator(),
@@ -48,3 +49,4 @@ class StoreSettings(SettingsSection):
         ),
     )
     observers: Observers = NO_OBSERVERS
+    list_declared_periods: Callable[[], DeclaredPeriods] = dict

@@ -4,6 +4,7 @@ from django.db import models
 from django.db.models import F, Q
 from django.utils.translation import gettext_lazy as _
 
+from backwave_django.core.bounds import KEPT_SNOOZES
 from backwave_django.core.celery_names import readable_job_name
 from backwave_django.models.base import (
     JSONDictField,
@@ -202,11 +203,24 @@ class Job(PartiallyIndexedModel):
                 fields=["state", "terminal_at", "id"],
                 condition=Q(state__in=TERMINAL_STATES),
             ),
-            # Without this, a purge of one queue would read the ended jobs of all other queues.
+            # The purge of release 2.2 names this index.
             models.Index(
                 name="backwave_job_retention",
                 fields=["state", "queue", "terminal_at", "id"],
                 condition=Q(state__in=TERMINAL_STATES),
+            ),
+            # Without this, a purge of one type would read the ended jobs of all others. As above,
+            # ``run >= 0`` keeps other statements from using it.
+            models.Index(
+                name="backwave_job_purge",
+                fields=["state", "queue", "wire_name", "terminal_at", "id"],
+                condition=Q(run__gte=0, terminal_at__isnull=False),
+            ),
+            # The jobs that may have old snoozed attempts to purge.
+            models.Index(
+                name="backwave_job_many_runs",
+                fields=["run", "id"],
+                condition=Q(run__gt=KEPT_SNOOZES, terminal_at__isnull=True),
             ),
             models.Index(
                 name="backwave_job_unique_last",

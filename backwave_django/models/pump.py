@@ -53,8 +53,9 @@ class Pump(models.Model):
     #: On MySQL, the server that has taken all heartbeats from ``server_since`` to ``seen_at``.
     server = models.TextField(null=True)  # noqa: DJ001 - unknown on other databases
     server_since = models.DateTimeField(null=True)
-    #: We use none of these three columns, but processes of 2.1 select them.
+    #: A number that tells the releases of pumps apart; see ``store.pumps``.
     protocol = models.SmallIntegerField(null=True)
+    #: We use neither of these two columns, but processes of 2.1 select them.
     enforces_strict_rates = models.BooleanField(default=False, db_default=False)
     obeys_schedule_dates = models.BooleanField(default=False, db_default=False)
 

@@ -188,6 +188,7 @@ def import_job_type_and_update_config(wire_name: str, config: DriverConfig) -> D
         return None
     must_be_in_config = (
         has_option_needed_at_claim(job_type)
+        or job_type.retention  # Its rules must be stored under this name too.
         or job_type.is_async
         or not job_type.retries(JobTimedOut)
     )

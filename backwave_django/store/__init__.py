@@ -13,7 +13,7 @@ from backwave_django.store.opening import (
     default_store,
     load_database_backend,
     open_pump_store,
-    with_observers,
+    with_declarations,
 )
 
 __all__ = [
@@ -21,5 +21,5 @@ __all__ = [
     "default_store",
     "load_database_backend",
     "open_pump_store",
-    "with_observers",
+    "with_declarations",
 ]

@@ -121,8 +121,10 @@ _DELETE_MET_CHILD_EDGES: Final = _delete_rows_of_jobs(
 _DELETE_PARENT_EDGES: Final = _delete_rows_of_jobs(
     "dependency", "child_id", index="backwave_dependency_child"
 )
+_DELETE_OUTCOMES: Final = _delete_rows_of_jobs("outcome", "job_id", index="backwave_outcome_run")
+_DELETE_JOBS: Final = Statement("{delete:job jobs}")
 _DELETE_WITH_RELATED: Final = (
-    _delete_rows_of_jobs("outcome", "job_id", index="backwave_outcome_run"),
+    _DELETE_OUTCOMES,
     _delete_rows_of_jobs("checkpoint", "job_id", index="backwave_checkpoint_name"),
     # The order keeps PostgreSQL from searching the whole index of parents for these children.
     Statement(
@@ -132,7 +134,24 @@ _DELETE_WITH_RELATED: Final = (
         stepwise=_DELETE_PARENT_EDGES.steps,
     ),
     _delete_rows_of_jobs("settle", "parent_id", index="backwave_settle_parent"),
-    Statement("{delete:job jobs}"),
+    _DELETE_JOBS,
+)
+#: Whether the job ``j`` has succeeded, and its own columns tie it to no other job.
+IS_SIMPLE_SUCCESS_SQL: Final = (
+    "(j.state = 'succeeded' AND j.workflow IS NULL AND j.unique_key IS NULL AND j.kept_key IS NULL)"
+)
+# This looks into each table from which ``delete_jobs`` deletes a job's rows, except the outcomes.
+_SELECT_JOBS_WITH_RELATED_ROWS: Final = Statement(
+    """
+SELECT o.id FROM {ids:jobs} WHERE COALESCE(
+  (SELECT 1 FROM {dependency} d{index:backwave_dependency_edge} WHERE d.parent_id = o.id LIMIT 1),
+  (SELECT 1 FROM {dependency} d{index:backwave_dependency_child} WHERE d.child_id {is_key:o.id}
+    ORDER BY d.child_id LIMIT 1),
+  (SELECT 1 FROM {checkpoint} c{index:backwave_checkpoint_name} WHERE c.job_id = o.id LIMIT 1),
+  (SELECT 1 FROM {settle} s{index:backwave_settle_parent} WHERE s.parent_id = o.id LIMIT 1)
+) IS NOT NULL
+""",
+    IdRow,
 )
 _DELETE_EMPTY_WORKFLOWS: Final = delete_where(
     "workflow",
@@ -163,6 +182,23 @@ def find_unfinished_workflows(session: Session, workflows: Iterable[UUID | None]
         return set()
     rows = session.executor.fetch(_SELECT_UNFINISHED_WORKFLOWS, {"flows": workflow_ids})
     return {row.id for row in rows}
+
+
+def find_jobs_with_related_rows(session: Session, job_ids: list[UUID]) -> set[UUID]:
+    """Return those of these jobs that have rows in other tables, apart from their outcomes."""
+    rows = session.executor.fetch(_SELECT_JOBS_WITH_RELATED_ROWS, {"jobs": job_ids})
+    return {row.id for row in rows}
+
+
+def delete_isolated_jobs(session: Session, job_ids: list[UUID]) -> int:
+    """Delete locked jobs that meet ``IS_SIMPLE_SUCCESS_SQL``, and have no related rows.
+
+    Return how many. Most jobs are of this kind, and need none of the steps of ``delete_jobs``.
+    """
+    if job_ids:
+        session.executor.execute(_DELETE_OUTCOMES, {"jobs": job_ids})
+        session.executor.execute(_DELETE_JOBS, {"jobs": job_ids})
+    return len(job_ids)
 
 
 def delete_jobs(session: Session, jobs: Sequence[EndedJob], *, may_wait: bool = True) -> int:

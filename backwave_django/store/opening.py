@@ -15,6 +15,7 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 
 from backwave_django.conf import Config, get_config
 from backwave_django.core.store_settings import StoreSettings
+from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.observers import observers
 from backwave_django.store.sql.executor import Executor
 lazy from backwave_django.store.backends import backend_for_alias
@@ -211,7 +212,7 @@ def default_store(using: str | None = None, *, config: Config | None = None) -> 
     """
     config = config or get_config()
     executor = DjangoExecutor(using or config.database)
-    settings = with_observers(config.store_settings)
+    settings = with_declarations(config.store_settings)
     clock = _clock_overrides.get(executor.using)
     return DatabaseStore(
         executor, settings, hints=config.hints and clock is None, fixed_clock=clock
@@ -219,9 +220,9 @@ def default_store(using: str | None = None, *, config: Config | None = None) -> 
 
 
 @lru_cache(maxsize=4)
-def with_observers(settings: StoreSettings) -> StoreSettings:
-    """Return ``settings`` with the ``@on_outcome`` observers that this process declares."""
-    return replace(settings, observers=observers)
+def with_declarations(settings: StoreSettings) -> StoreSettings:
+    """Return ``settings`` with the observers and retention periods that this process declares."""
+    return replace(settings, observers=observers, list_declared_periods=registry.retention_periods)
 
 
 def open_pump_store(

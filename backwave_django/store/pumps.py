@@ -25,8 +25,9 @@ from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
 #: The version number that each pump stores in its row. Processes of release 2.1 refuse to close an
-#: owner while any pump has stored a lower one.
-_PROTOCOL: Final = 4
+#: owner while any pump has stored one below 4.
+_PROTOCOL: Final = 5
+FIRST_PROTOCOL_WITH_TYPE_RETENTION: Final = 5
 _UPSERT_PUMP: Final = Statement(
     """
 INSERT INTO {pump} (id, "group", node, hostname, pid, boot_id, pid_namespace, version, queues,

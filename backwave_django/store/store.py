@@ -8,6 +8,7 @@ from backwave_django.store import (
     parts,
     pumps,
     repeats,
+    retention_rules,
     tenant_jobs,
     workflow_seals,
 )
@@ -80,6 +81,7 @@ class DatabaseStore(Session):
     expire_leases = translate_errors(expired.expire_leases)
     settle = translate_errors(visits.settle_and_visit)
     purge = translate_errors(purge_sweep.purge)
+    declare_retention = translate_errors(retention_rules.declare_retention)
 
     # Beside the contract:
     clock_for_enqueue = translate_errors(Session.clock)

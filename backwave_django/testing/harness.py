@@ -37,7 +37,7 @@ from backwave_django.monitor.next_due import (
     list_waiting_jobs,
 )
 from backwave_django.store.harness_marker import mark_harness_opened
-from backwave_django.store.opening import DjangoExecutor, override_clock, with_observers
+from backwave_django.store.opening import DjangoExecutor, override_clock, with_declarations
 from backwave_django.testing.assertions import (
     NamedCall,
     calls_of_expected_job_type,
@@ -132,7 +132,7 @@ class Harness:
         self._clock = VirtualClock(now or timezone.now())
         self._store = HarnessStore(
             DjangoExecutor(self._using),
-            with_observers(config.store_settings),
+            with_declarations(config.store_settings),
             # A claim reuses its survey of the due jobs for a while. Here, time stands still and
             # nothing announces new jobs, so it must make a new one each time.
             tuning=ClaimTuning(survey_every=timedelta(0)),

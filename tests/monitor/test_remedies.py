@@ -264,6 +264,26 @@ def test_erasure_finishes_once_the_failed_job_is_requeued():
     assert (operations.owner_status("acme"), Job.objects.count()) == ("erased", 0)
 
 
+@follows("alert early_purge")
+def test_jobs_are_safe_once_the_old_worker_has_stopped():
+    def list_alerts():
+        return [a for a in monitor.compute_alerts(clock=timezone.now()) if a.code == "early_purge"]
+
+    old = f.PumpFactory(protocol=4, seen_at=timezone.now())
+    backwave.job("remedies.short", retention={"SUCCEEDED": "1 hour"})(lambda: None)
+    assert list_alerts() == []
+
+    backwave.job("remedies.long", retention={"SUCCEEDED": "8 days"})(lambda: None)
+    (alert,) = list_alerts()
+    assert (alert.severe, alert.text.endswith(": remedies.long.")) == (True, True)
+    call_command("backwave_preflight", stdout=(out := StringIO()))
+    assert alert.text in out.getvalue()
+
+    default_store().retire(pump_id=old.pk, problem="", now=timezone.now())
+    f.PumpFactory(seen_at=timezone.now())
+    assert list_alerts() == []
+
+
 @follows("alert retrying")
 def test_job_is_retried_once_the_cause_is_fixed(admin_client):
     handle = patient.enqueue()

@@ -104,6 +104,7 @@ class PumpFactory(DjangoModelFactory[models.Pump]):
     boot_id = "boot"
     pid_namespace = "4026531836"
     version = "0.1.0"
+    protocol = 5
     queues = LazyFunction(lambda: ["default"])
     wire_names = LazyFunction(lambda: {"shop.send_receipt": 1})
     pool_size = 20

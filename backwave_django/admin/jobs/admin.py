@@ -34,7 +34,6 @@ from backwave_django.admin.base.permissions import APP_LABEL, can_view_sensitive
 from backwave_django.admin.base.search import guess_filter_for_term, save_search_term
 from backwave_django.admin.display import cells
 from backwave_django.admin.jobs.actions import ACTIONS
-from backwave_django.conf import get_config
 from backwave_django.core.celery_names import readable_job_name
 from backwave_django.core.errors import UsageError
 from backwave_django.core.lifecycle.states import JobState
@@ -48,6 +47,7 @@ lazy from backwave_django.admin.jobs.detail import JobPageBuilder
 lazy from backwave_django.admin.jobs.list_selection import read_selection
 lazy from backwave_django.admin.jobs.selection import JobSelection
 lazy from backwave_django.monitor.redaction import collect_secrets
+lazy from backwave_django.monitor.retention import describe_project_retention
 
 #: The columns that the list reads. Payloads and outputs stay in the database.
 LIST_COLUMNS: Final = (
@@ -196,7 +196,7 @@ class JobAdmin(RowActionsAdmin):
                 # The term may be a job's argument, so the URL gets only its key in the session.
                 query["q"] = save_search_term(request, term)
             return _redirect_to_list(request, query)
-        context = {"horizon": _describe_job_retention(), **(extra_context or {})}
+        context = {"horizon": describe_project_retention(), **(extra_context or {})}
         return super().changelist_view(request, context)
 
     def _act_on_selection(self, request: HttpRequest) -> HttpResponse:
@@ -338,17 +338,3 @@ def _format_cell_with_note(text: str, note: str) -> SafeString:
         '<div>{0} <span class="bw-note" title="{1}">{1}</span></div>' if note else "<div>{0}</div>"
     )
     return format_html(html, text, note)
-
-
-def _describe_job_retention() -> str:
-    retention = get_config().retention
-    kept_for = retention.succeeded
-    if kept_for is None:
-        text = _("Succeeded jobs are never deleted.")
-    else:
-        span = monitor.format_duration(kept_for)
-        text = _("Succeeded jobs are deleted after %(span)s.") % {"span": span}
-    if not retention.by_queue:
-        return text
-    queues = ", ".join(queue for queue, _ages in retention.by_queue)
-    return f"{text} {_('Queues with their own retention: %(queues)s.') % {'queues': queues}}"

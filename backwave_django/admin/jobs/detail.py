@@ -44,6 +44,7 @@ from backwave_django.monitor.jobs.checkpoints import MAX_RESULT_PREVIEW_CHARS
 from backwave_django.monitor.jobs.details import read_payload_and_error_previews
 from backwave_django.monitor.jobs.lines import read_line_labels
 from backwave_django.monitor.jobs.superseded import read_cause_labels
+from backwave_django.monitor.retention import count_purged_snoozes, describe_job_retention
 from backwave_django.monitor.starts import count_starts
 from backwave_django.monitor.workflows import read_last_errors
 
@@ -181,6 +182,7 @@ class JobPageBuilder:
             "is_moving": job.state in {"leased", "scheduled"} and job.due_at <= clock,
             "timeline": draw_attempts_timeline(detail, clock=clock),
             "attempts": attempts,
+            "purged_snoozes": count_purged_snoozes(job),
             "last_error": last_error if self._may_see_sensitive else None,
             # If the latest attempt has failed, the page shows its error at the top.
             "is_failing": detail.lease is None and bool(attempts and attempts[0] is last_error),
@@ -271,15 +273,7 @@ class JobPageBuilder:
         yield _("Attempt"), cells.format_attempt_number(job) if starts else cells.EMPTY_CELL
         text = ngettext("%(count)d time", "%(count)d times", starts)
         yield _("Started"), text % {"count": starts}
-        yield _("Enqueued"), cells.relative_time_html(job.created_at, now=clock)
-        yield _("Due"), cells.relative_time_html(job.due_at, now=clock)
-        if job.spent and job.retry_until is not None and job.terminal_at is None:
-            yield _("Retries end"), cells.relative_time_html(job.retry_until, now=clock)
-        if job.deadline is not None:
-            yield _("Deadline"), cells.relative_time_html(job.deadline, now=clock)
-        if job.terminal_at is not None:
-            yield _("Finished"), cells.relative_time_html(job.terminal_at, now=clock)
-            yield _("Cause"), read_cause_labels([job])[job.pk]
+        yield from self._time_fields(job, clock)
         yield from monitor.describe_job_overrides(job)
         if job.about is not None:
             yield _("About"), link_to_subject(self._admin.admin_site, self._request, job)
@@ -299,6 +293,18 @@ class JobPageBuilder:
         yield from self._checkpoint_summary_fields(clock)
         tags = mask_secrets(job.tags, self._secrets.mask)
         yield from (self._build_tag_field(key, tags[key]) for key in sorted(tags))
+
+    def _time_fields(self, job: Job, clock: datetime) -> Iterator[LabelledValue]:
+        yield _("Enqueued"), cells.relative_time_html(job.created_at, now=clock)
+        yield _("Due"), cells.relative_time_html(job.due_at, now=clock)
+        if job.spent and job.retry_until is not None and job.terminal_at is None:
+            yield _("Retries end"), cells.relative_time_html(job.retry_until, now=clock)
+        if job.deadline is not None:
+            yield _("Deadline"), cells.relative_time_html(job.deadline, now=clock)
+        if job.terminal_at is not None:
+            yield _("Finished"), cells.relative_time_html(job.terminal_at, now=clock)
+            yield _("Cause"), read_cause_labels([job])[job.pk]
+        yield _("Retention"), describe_job_retention(job)
 
     def _owner_fields(self, owner: str, exemption: str | None) -> Iterator[LabelledValue]:
         url = f"{self._admin.url('changelist')}?{urlencode({'owner': owner})}"

@@ -483,6 +483,8 @@ class Driver:
         self._has_seen_shutdown_locks |= result.has_shutdown_locks
         if isinstance(command, c.ReleaseUnknownLeases):
             self._contact.recover = False
+        elif result.full and isinstance(command, c.Purge):
+            self._maintenance.rest_before_next_purge(now=self._now)
         elif result.full:
             self._maintenance.defer_unfinished_command(command)
         was_pending = self._pending_sweeps.record_sweep_result(

@@ -399,6 +399,10 @@ class MaintenanceBackoff:
         self._backoff_until = {kind: until + delta for kind, until in self._backoff_until.items()}
 
 
+#: Enough for a pump to read its inbox between two batches of a purge.
+_MIN_PURGE_REST = timedelta(milliseconds=1)
+
+
 class MaintenanceQueue:
     """A pump's queue of due sweeps, purges and schedule checks. Each round trip carries one.
 
@@ -468,6 +472,16 @@ class MaintenanceQueue:
         ``requeue_deferred_commands`` queues it again.
         """
         self._repeated.append(command)
+
+    def rest_before_next_purge(self, *, now: datetime) -> None:
+        """Continue an unfinished purge after a rest that is as long as its last batch took.
+
+        A pump can neither claim nor report during a batch. So however large the backlog is, jobs
+        have the pump for half of the time. Purging a job costs much less than running it.
+        """
+        # The batch began at the last step, because a pump runs one command at a time.
+        rest = max(now - self._now, _MIN_PURGE_REST)
+        self._purge_at = now + min(rest, PURGE_INTERVAL)
 
     def requeue_deferred_commands(self) -> None:
         """Queue the unfinished maintenance commands again.

@@ -1,12 +1,17 @@
 """How long ended jobs, and the records about them, are kept."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Final, Self
 
 from backwave_django.core.settings.fields import SettingsSection, get_declared_settings, setting
 from backwave_django.core.settings.validators import allow_none, duration_validator
+
+#: The periods that one job type sets, by state. ``None`` keeps those jobs forever.
+type TypePeriods = Mapping[str, timedelta | None]
+#: The periods of each job name and alias that a process knows, including those that set none.
+type DeclaredPeriods = Mapping[str, TypePeriods]
 
 WEEK: Final = timedelta(days=7)
 MONTH: Final = timedelta(days=30)
@@ -51,11 +56,12 @@ class JobRetention(SettingsSection):
         """Return the retention that keeps each job for the longer of both times."""
         ages = self.values(JobRetention)
         return JobRetention(
-            **{state: _longer_retention(age, getattr(other, state)) for state, age in ages.items()}
+            **{state: longer_period(age, getattr(other, state)) for state, age in ages.items()}
         )
 
 
-def _longer_retention(first: timedelta | None, second: timedelta | None) -> timedelta | None:
+def longer_period(first: timedelta | None, second: timedelta | None) -> timedelta | None:
+    """Return the longer of two periods. ``None`` means forever."""
     return None if first is None or second is None else max(first, second)
 
 
@@ -111,11 +117,16 @@ class Retention(JobRetention):
             self, by_queue=tuple(item for item in retention_by_queue.items() if item[1] != default)
         )
 
-    def purge_cutoff(self, kind: str, *, queue: str = "", now: datetime) -> datetime | None:
-        """Return the time before which rows of ``kind`` are deleted, or ``None`` to keep all.
+    def get_period(self, kind: str, *, queue: str = "") -> timedelta | None:
+        """Return how long rows of ``kind`` are kept, or ``None`` if forever.
 
         ``kind`` names a setting of this class: an ended state of the jobs in ``queue``, or a kind
         of record.
         """
-        age: timedelta | None = getattr(dict(self.by_queue).get(queue, self), kind)
-        return None if age is None else now - age
+        period: timedelta | None = getattr(dict(self.by_queue).get(queue, self), kind)
+        return period
+
+    def purge_cutoff(self, kind: str, *, queue: str = "", now: datetime) -> datetime | None:
+        """Return the time before which rows of ``kind`` are deleted, or ``None`` to keep all."""
+        period = self.get_period(kind, queue=queue)
+        return None if period is None else now - period

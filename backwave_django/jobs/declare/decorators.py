@@ -70,6 +70,8 @@ def job(name_or_body: Any = None, /, **options: Any) -> Any:
     * ``version`` is the version of the arguments, starting at 1. See ``JobType.upcast``.
     * ``schedulable=True`` lets people run the job type in the admin, now or on a schedule.
     * ``batch`` lets one call serve many jobs, by joining their lists of items. See ``Batch``.
+    * ``retention`` says how long finished jobs are kept, as in ``{"SUCCEEDED": "1 hour"}``. It
+      takes the same values as a group's ``RETENTION``, so ``None`` keeps them forever.
     * ``atomic=True`` commits the function's writes and the job's success in one transaction.
     * ``at_most_once=True`` never restarts a job whose function may already have started, unless it
       raised ``Snooze``, ``RetryAfter`` or an exception listed in ``retry_on``.

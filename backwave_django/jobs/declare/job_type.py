@@ -27,6 +27,7 @@ from backwave_django.core.errors import (
 )
 from backwave_django.core.lifecycle.job import to_job_type_version
 from backwave_django.core.lifecycle.outcomes import Failure
+from backwave_django.core.lifecycle.retention import TypePeriods
 from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.jobs.enqueue.about import AboutFunction
 from backwave_django.jobs.enqueue.batches import Batch
@@ -125,6 +126,7 @@ class Declaration(Struct, frozen=True, kw_only=True):
     secret: tuple[str, ...] = ()
     unique: UniquenessOptions | None = None
     batch: Batch | None = None
+    retention: TypePeriods = frozendict()
 
     @property
     def needs_own_process(self) -> bool:
@@ -225,6 +227,7 @@ class JobType[**P, R]:
         self.memory_limit = declaration.memory_limit
         self.owner = declaration.owner
         self.even_if_closed = declaration.even_if_closed
+        self.retention = declaration.retention
 
     def _refuse_batches(self, kind: str) -> None:
         """Rule out ``batch``, also in the settings. ``kind`` says why, as in "an observer"."""

@@ -33,6 +33,7 @@ from backwave_django.jobs.validators import (
     check_retry,
     check_wire_name,
 )
+lazy from backwave_django.jobs.declare.retention import check_retention
 
 type ExceptionClasses = type[BaseException] | Sequence[type[BaseException]]
 #: Takes an option's value and name, and returns the validated value for the ``Declaration``.
@@ -69,6 +70,7 @@ class TaskOptions(TypedDict, total=False):
     if_duplicate: IfDuplicate | IfDuplicateName | None
     debounce: Duration | None
     max_wait: Duration | None
+    retention: Mapping[str, Duration | None] | None
 
 
 class JobOptions(TaskOptions, total=False):
@@ -130,6 +132,11 @@ def _check_secret_names(names: object, _name: str) -> tuple[str, ...]:
     ):
         return tuple(name_list)
     raise InvalidOption("secret", names, 'must be names of parameters, such as ["token"]')
+
+
+def _check_retention(value: object, name: str) -> object:
+    # Naming ``check_retention`` in ``OPTIONS`` would load its module at startup.
+    return check_retention(value, name)
 
 
 def _import_dotted_paths(value: object, name: str) -> object:
@@ -226,6 +233,7 @@ OPTIONS: Final[Mapping[str, OptionSpec]] = {
     "debounce": OptionSpec(_accept_unchecked),
     "max_wait": OptionSpec(_accept_unchecked),
     "secret": OptionSpec(_check_secret_names),
+    "retention": OptionSpec(_check_retention, _accept_unchecked),
     "batch": OptionSpec(
         _make_predicate_validator(
             lambda value: isinstance(value, Batch), "a Batch, such as backwave.Batch(200, wait=1)"

@@ -14,6 +14,7 @@ from backwave_django.core.errors import ConfigurationError, InvalidOption
 from backwave_django.jobs.declare.job_type import Declaration
 from backwave_django.jobs.declare.options import SETTINGS_PARSERS_BY_OPTION, build_declaration
 from backwave_django.jobs.declare.registry import AnyJobType
+lazy from backwave_django.jobs.declare.retention import narrow_wildcard_retention
 
 
 def matches_any_name(pattern: str, names: Iterable[str]) -> bool:
@@ -45,6 +46,9 @@ class JobOptionOverrides:
         overrides: dict[str, Any] = {}
         pattern_by_option: dict[str, str] = {}
         for pattern, options in self._select_entries(job_type).items():
+            if "retention" in options:  # The periods merge by state.
+                earlier = overrides.get("retention", job_type.code_declaration.retention)
+                options["retention"] = frozendict({**earlier, **options["retention"]})
             overrides |= options
             pattern_by_option |= dict.fromkeys(options, pattern)
         merged = _merge_overrides(job_type.code_declaration, overrides)
@@ -81,6 +85,8 @@ class JobOptionOverrides:
             if at_most_once and "*" in pattern and not options.get("at_most_once"):
                 options.pop("retry", None)
                 options.pop("retry_on", None)
+            if "*" in pattern and "retention" in options:
+                narrow_wildcard_retention(options, job_type.code_declaration)
         return entries
 
 

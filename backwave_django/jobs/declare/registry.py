@@ -30,6 +30,7 @@ from backwave_django.core.errors import (
 )
 from backwave_django.core.lifecycle.job import to_job_type_version
 from backwave_django.core.lifecycle.outcomes import UnroutableReason
+from backwave_django.core.lifecycle.retention import DeclaredPeriods
 from backwave_django.core.lifecycle.retries import Retry, RetryPolicies
 from backwave_django.core.limits.keys import DeclaredLimits, LimitSpec, LimitTable, queue_key
 from backwave_django.jobs.declare.job_type import JobType, is_redeclared_by_reload
@@ -265,6 +266,10 @@ class JobTypeRegistry:
             for name, job_type in self._iter_by_name()
             if job_type.timeout is not None
         }
+
+    def retention_periods(self) -> DeclaredPeriods:
+        """Return the retention periods of each job name and alias, which may be none."""
+        return {name: job_type.retention for name, job_type in self._iter_by_name()}
 
     def batch_sizes(self) -> Mapping[str, int]:
         """Return the most items per call of the job types with ``batch``, by name and alias."""

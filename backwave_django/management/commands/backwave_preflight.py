@@ -17,6 +17,7 @@ from backwave_django.management.manifests import (
     read_manifest,
 )
 from backwave_django.monitor.database import read_while_server_responds
+from backwave_django.monitor.health.early_purges import early_purge_alerts_before_migrate
 from backwave_django.monitor.health.environment import environment_mismatch_alerts
 from backwave_django.monitor.health.former_queues import find_queues_losing_retention
 from backwave_django.monitor.health.preflight import find_limits_inheriting_declared_rate
@@ -66,7 +67,10 @@ class Command(DatabaseCommand):
             self.stdout.write(
                 f"An operator's limit of {key} has no rate, so a rate in the code will apply to it."
             )
-        retention_by_queue = find_queues_losing_retention(now=monitor.database_clock())
+        clock = monitor.database_clock()
+        for alert in early_purge_alerts_before_migrate(clock=clock):
+            self.stdout.write(self.style.WARNING(f"{alert.text} {alert.remedy}"))
+        retention_by_queue = find_queues_losing_retention(now=clock)
         for queue, age in sorted(retention_by_queue.items()):
             text = (
                 f"No group serves queue {queue!r}, so this code deletes its finished jobs after as "

@@ -48,6 +48,7 @@ ALERT_RULES: Final = {
     "environment": AlertRule(_CRITICAL, ()),
     "read_only": AlertRule(_CRITICAL, ()),
     "writers": AlertRule(_CRITICAL, ("pump",)),
+    "early_purge": AlertRule(_CRITICAL, ("pump", "job")),
     "gone": AlertRule(_CRITICAL, ("pump",), is_reported=True, is_read_only_symptom=True),
     "stopped": AlertRule(_CRITICAL, ("pump",)),
     "no_success": AlertRule(_ERROR, ("job",), is_reported=True),

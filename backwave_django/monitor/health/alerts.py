@@ -37,6 +37,7 @@ from backwave_django.monitor.formats import (
     format_instant,
 )
 from backwave_django.monitor.health.alert_rules import ALERT_RULES, alert_sort_key, new_alert
+from backwave_django.monitor.health.early_purges import early_purge_alerts
 from backwave_django.monitor.health.environment import environment_mismatch_alerts
 from backwave_django.monitor.health.erasures import erasure_alerts
 from backwave_django.monitor.health.expired_lines import count_expired_in_line
@@ -159,6 +160,7 @@ def _collect_health_alerts(inputs: AlertInputs, clock: datetime) -> list[Alert]:
     ]
     health_alerts = [
         *environment_mismatch_alerts(),
+        *early_purge_alerts(inputs.pumps),
         *crash_loop_alerts(inputs.pumps, clock),
         *_lost_pump_alerts(inputs.pumps, clock),
         *_queue_alerts(inputs.queues, inputs.pumps, detector),

@@ -8,16 +8,20 @@ from typing import Final
 from django.utils.translation import gettext as _
 
 from backwave_django.conf import get_config
+from backwave_django.core.celery_names import readable_job_name
 from backwave_django.core.errors import UsageError
 from backwave_django.core.groups import GroupSettings
+from backwave_django.core.lifecycle.type_retention import plan_rule_changes
 from backwave_django.core.schedules.schedule import ScheduleSyncStatus
 from backwave_django.core.schedules.transitions import sync_declared_schedules
+from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.records import Alert
 from backwave_django.jobs.schedules import schedules
 from backwave_django.monitor.health.alert_rules import new_alert
 from backwave_django.monitor.pumps import PumpView
 from backwave_django.monitor.remedies import format_manage_command
 from backwave_django.store import default_store
+from backwave_django.store.retention_rules import read_stored_rules
 from backwave_django.store.schedules.rows import SELECT_SCHEDULES_BY_NAME_OR_OWNER, read_schedules
 
 #: What a worker needs after its ``SHUTDOWN_TIMEOUT`` to release its jobs and exit.
@@ -80,17 +84,12 @@ def unsynced_schedule_alerts(clock: datetime) -> Iterator[Alert]:
         specs = schedules.specs()
     except UsageError:  # A system check reports it.
         return
-    alias = get_config().database
     owner = get_config().schedule_owner
     rows = read_schedules(default_store(), SELECT_SCHEDULES_BY_NAME_OR_OWNER, names=[], owner=owner)
     # This only computes what a sync would do, so RETIRED below means "would be retired".
     _changes, differences = sync_declared_schedules(
         {row.spec.name: row for row in rows}, specs, owner=owner, only_missing=False, now=clock
     )
-    command = format_manage_command("migrate") + (
-        "" if alias == "default" else f" --database {alias}"
-    )
-    remedy = _("If this is the deployed code, as after a rollback, run: %(command)s")
     for row in differences:
         if row.result is ScheduleSyncStatus.RETIRED:
             text = _("Schedule %(schedule)s still runs, although this code does not declare it.")
@@ -101,4 +100,25 @@ def unsynced_schedule_alerts(clock: datetime) -> Iterator[Alert]:
         else:
             text = _("Schedule %(schedule)s differs from this code in: %(fields)s.")
         text %= {"schedule": row.name, "fields": row.detail}
-        yield new_alert("unsynced", text, remedy % {"command": command}, ("schedule", row.name))
+        yield new_alert("unsynced", text, _advise_to_migrate(), ("schedule", row.name))
+
+
+def unsynced_retention_alerts() -> Iterator[Alert]:
+    """Yield an alert for each job type whose stored retention is not as this code declares it."""
+    changes = plan_rule_changes(
+        read_stored_rules(default_store()),
+        registry.retention_periods(),
+        owner=get_config().schedule_owner,
+        may_shorten=True,
+    )
+    for wire_name in sorted({change.key.wire_name for change in changes}):
+        text = _("The stored retention of job type %(type)s differs from this code.")
+        text %= {"type": readable_job_name(wire_name)}
+        yield new_alert("unsynced", text, _advise_to_migrate())
+
+
+def _advise_to_migrate() -> str:
+    alias = get_config().database
+    option = "" if alias == "default" else f" --database {alias}"
+    remedy = _("If this is the deployed code, as after a rollback, run: %(command)s")
+    return remedy % {"command": format_manage_command("migrate") + option}

@@ -2,6 +2,8 @@
 
 from collections.abc import Iterator
 from datetime import datetime, timedelta
+from itertools import groupby
+from operator import attrgetter
 
 from django.core.checks import run_checks
 from django.db.models import Exists, Model, OuterRef, QuerySet
@@ -21,7 +23,11 @@ from backwave_django.monitor.database import (
 from backwave_django.monitor.formats import format_duration
 from backwave_django.monitor.health.alert_rules import new_alert
 from backwave_django.monitor.health.alerts import compute_alerts
-from backwave_django.monitor.health.deploys import killed_worker_alerts, unsynced_schedule_alerts
+from backwave_django.monitor.health.deploys import (
+    killed_worker_alerts,
+    unsynced_retention_alerts,
+    unsynced_schedule_alerts,
+)
 from backwave_django.monitor.health.environment import unfinished_rollout_alerts
 from backwave_django.monitor.health.preflight import find_unrunnable_work
 from backwave_django.monitor.migrations import find_unapplied
@@ -30,9 +36,10 @@ from backwave_django.monitor.remedies import format_manage_command
 from backwave_django.store import default_store
 from backwave_django.store.maintenance.purging.jobs import has_jobs_to_purge
 from backwave_django.store.maintenance.purging.targets import find_purge_targets
-from backwave_django.store.opening import DjangoExecutor, connection
+from backwave_django.store.opening import connection
 from backwave_django.store.reads.job_order import select_of_open_edges
 from backwave_django.store.reads.server import find_oldest_transaction, has_asynchronous_standby
+from backwave_django.store.retention_rules import read_job_periods
 
 #: Clocks may differ by this much before it is worth an alert.
 CLOCK_TOLERANCE = timedelta(seconds=2)
@@ -62,6 +69,7 @@ def run_diagnostics(*, node_clock: datetime) -> tuple[Alert, ...]:
         *unfinished_rollout_alerts(),
         *killed_worker_alerts(read_pump_views(clock=clock)),
         *unsynced_schedule_alerts(clock),
+        *unsynced_retention_alerts(),
         *_unrunnable_job_alerts(),
         *_consistency_alerts(),
         *_overdue_purge_alerts(clock),
@@ -176,19 +184,15 @@ def _alert_if_any_rows(code: str, rows: QuerySet[Model], text: str, remedy: str)
 
 
 def _overdue_purge_alerts(clock: datetime) -> Iterator[Alert]:
-    config = get_config()
-    cutoff = clock - PURGE_TOLERANCE
+    store = default_store()
+    periods = read_job_periods(store)
+    earlier = clock - PURGE_TOLERANCE
     # Ask what a purge would have deleted a while ago. If that is still there, purges are behind.
-    overdue, _clock = find_purge_targets(
-        DjangoExecutor(config.database), config.retention, now=cutoff
-    )
-    for entry in overdue:
-        if entry.queue and has_jobs_to_purge(default_store(), entry, now=cutoff):
+    targets = find_purge_targets(store.executor, periods, now=earlier)
+    for (state, queue), of_queue in groupby(targets, attrgetter("state", "queue")):
+        if any(has_jobs_to_purge(store, target, periods, now=earlier) for target in of_queue):
             text = _("Queue %(queue)s has %(state)s jobs older than RETENTION allows.")
             remedy = _("Start a pump, or run: %(command)s")
-            params = {
-                "queue": entry.queue,
-                "state": entry.kind,
-                "command": format_manage_command("backwave_purge"),
-            }
+            command = format_manage_command("backwave_purge")
+            params = {"queue": queue, "state": state, "command": command}
             yield new_alert("purge", text % params, remedy % params)

@@ -28,6 +28,7 @@ from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.driver.events import DeadPumpsFound, LostJobsFound
 from backwave_django.core.errors import ConfigurationError, StoreError
 from backwave_django.jobs.declare.registry import ShutdownNotifier, registry
+from backwave_django.jobs.declare.retained_types import has_types_with_retention
 from backwave_django.jobs.runtime import services
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.attempts.environment import InheritedEnvironment
@@ -75,7 +76,7 @@ from backwave_django.pumps.sessions.pool import SessionPools
 from backwave_django.pumps.sessions.threads import close_connections_on_thread_exit
 from backwave_django.store import default_store
 from backwave_django.store.declared_schedules import sync_schedules_at_pump_start
-from backwave_django.store.opening import open_pump_store, with_observers
+from backwave_django.store.opening import open_pump_store, with_declarations
 
 logger = SafeLogger("backwave.pump")
 
@@ -373,7 +374,7 @@ class Node:
             group,
             pump_id=pump_id,
             stop=self._plan.stop,
-            purges=self._config.retention.deletes_anything,
+            purges=self._config.retention.deletes_anything or has_types_with_retention(),
         )
         if self._plan.is_debugging:
             config = replace(config, is_debugging=True)
@@ -461,7 +462,7 @@ class Node:
     def _open_pump_store(self, group: GroupSettings) -> PumpStore:
         return open_pump_store(
             self._config.database,
-            with_observers(self._config.store_settings),
+            with_declarations(self._config.store_settings),
             application_name=f"backwave:{group.name}:{os.getpid()}",
             lease_duration=group.lease_duration,
         )

@@ -47,6 +47,7 @@ from backwave_django.pumps.pump.health import HealthTracker
 from backwave_django.pumps.reporting.counts import AttemptCounter
 from backwave_django.pumps.reporting.deferred_writes import DeferredWrites
 from backwave_django.pumps.reporting.progress import ProgressBuffer
+from backwave_django.store.declared_retention import RetentionRecorder
 from backwave_django.store.sql.faults import is_access_error, is_privilege_error
 
 logger = SafeLogger("backwave.pump")
@@ -144,14 +145,22 @@ class StoreClient:
         #: Since when each kind of command has been refused for lack of a privilege or a table.
         self._refused_since: dict[type[c.StoreCommand], float] = {}
         self._deferred_writes = deferred_writes or DeferredWrites()
+        self._retention_recorder: RetentionRecorder | None = None
 
     def start(self) -> None:
         """Register the pump, and retry jobs that no pump could run. Raises ``StoreError``."""
         self.register()
+        self._retention_recorder = RetentionRecorder()
+        self._record_retention_of_new_types()
         self.store.make_unroutable_jobs_due(self._info.queues, now=self._clock.now())
         if self._on_connect is not None:
             self._on_connect(self.store, self._clock.now())
             self._on_connect = None
+
+    def _record_retention_of_new_types(self) -> None:
+        """Tell other pumps how long to keep our jobs. A task may be imported at its first job."""
+        if self._retention_recorder is not None:
+            self._retention_recorder.record_new_types(self.store, now=self._clock.now())
 
     def read_earlier_pumps_state(self, *, heartbeat_interval: timedelta) -> e.Registered:
         """Return what this pump learns from the pumps before it. Raises ``StoreError``."""
@@ -243,6 +252,7 @@ class StoreClient:
             pump_id=self._info.id, problem=problem, status=status, now=self._clock.now()
         )
         self._flush_attempt_counts()
+        self._record_retention_of_new_types()
 
     def _outcomes_ready_to_report(self, outcomes: Sequence[Outcome]) -> Sequence[Outcome]:
         """Store the values that jobs have left for the pump to write, and return the outcomes.
@@ -369,6 +379,8 @@ class StoreClient:
             # check would then raise, and halt a pump that should drain.
             elif self._must_store_environment and command.renews and not result.drain_requested:
                 self._check_environment()
+            if command.renews:
+                self._record_retention_of_new_types()
         except StoreUnavailable, StoreBroken:
             self._put_back(request)
             raise

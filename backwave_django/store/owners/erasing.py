@@ -18,6 +18,7 @@ from backwave_django.core.bounds import MAX_BATCH
 from backwave_django.core.lifecycle import owners
 from backwave_django.core.lifecycle.job import IfDuplicate
 from backwave_django.core.lifecycle.owners import ClosedOwner, Exemption, Obstacle
+from backwave_django.core.lifecycle.retention import Retention
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.lifecycle.workflows import FAILED_STATES
 from backwave_django.store.job_deletion import delete_jobs, find_deletable_jobs
@@ -37,14 +38,18 @@ class _EndedJobRow(NamedTuple):
     state: JobState
     exemption: Exemption | None
     if_duplicate: str | None
+    queue: str
 
-    @property
-    def is_left_to_retention(self) -> bool:
-        """Whether this is a marked job whose unique key still keeps its work from being repeated.
+    def is_left_to_retention(self, retention: Retention, *, now: datetime) -> bool:
+        """Return whether this is a marked job whose unique key keeps its work from being repeated.
 
-        Deleting the job would free that key, so it stays until its retention ends.
+        Deleting the job would free that key, so it stays for the period of its group or project.
+        If its type has a longer one, the first of the daily visits after that deletes it.
         """
         if self.exemption is not Exemption.MARKED or self.terminal_at is None:
+            return False
+        cutoff = retention.purge_cutoff(self.state, queue=self.queue, now=now)
+        if cutoff is not None and self.terminal_at < cutoff:
             return False
         if self.if_duplicate == IfDuplicate.ALLOW_AFTER_FAILURE:
             return self.state is JobState.SUCCEEDED
@@ -58,7 +63,7 @@ class _EndedJobRow(NamedTuple):
 
 SELECT_ENDED_JOBS: Final = Statement(
     """
-SELECT j.id, j.terminal_at, j.state, j.exemption, j.if_duplicate
+SELECT j.id, j.terminal_at, j.state, j.exemption, j.if_duplicate, j.queue
 FROM {job} j{index:backwave_job_owner} {in_index_order}
 WHERE j.owner = %(owner)s AND j.terminal_at >= %(at)s AND (j.terminal_at > %(at)s OR j.id > %(id)s)
 ORDER BY j.terminal_at, j.id LIMIT %(limit)s
@@ -66,8 +71,8 @@ ORDER BY j.terminal_at, j.id LIMIT %(limit)s
     _EndedJobRow,
 )
 _SELECT_JOBS_BY_ID: Final = Statement(
-    "SELECT j.id, j.terminal_at, j.state, j.exemption, j.if_duplicate FROM {job} j{index:PRIMARY}"
-    " WHERE j.id {any:jobs}",
+    "SELECT j.id, j.terminal_at, j.state, j.exemption, j.if_duplicate, j.queue"
+    " FROM {job} j{index:PRIMARY} WHERE j.id {any:jobs}",
     _EndedJobRow,
 )
 # ``job_owner`` is the owner to erase, while ``owner`` says whose code has stored the schedule. One
@@ -154,8 +159,8 @@ def delete_page_of_jobs(
 
     # Before we locked them, jobs may have been requeued, and may even have failed again.
     for job in session.executor.fetch(_SELECT_JOBS_BY_ID, {"jobs": sorted(locked)}):
-        if job.is_left_to_retention:  # It will go by itself, so it is no obstacle.
-            del obstacles[job.id]
+        if job.is_left_to_retention(session.settings.retention, now=now):
+            del obstacles[job.id]  # It will go by itself, so it is no obstacle.
         else:
             obstacles[job.id] = _find_obstacle_if_undeletable(job)
     # The jobs that have got this far can go, unless other jobs really need them.

@@ -47,6 +47,7 @@ from backwave_django.models.queue import (
     ParkedJob,
     Reservation,
 )
+from backwave_django.models.retention import RetentionRule
 
 #: A function of an executor and parameters, which returns the rows of a statement.
 type StepwiseFunction = Callable[[Any, Mapping[str, Any]], list[Any]]
@@ -75,6 +76,7 @@ _MODELS_BY_PLACEHOLDER: Final[dict[str, type[models.Model]]] = {
     "reservation": Reservation,
     "action": OperatorAction,
     "schedule": Schedule,
+    "retention_rule": RetentionRule,
     "closed_owner": ClosedOwner,
     "attempt_count": AttemptCount,
 }

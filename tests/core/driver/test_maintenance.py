@@ -178,6 +178,18 @@ def test_purges_are_due_once_a_minute():
     assert chores.next_check_at == at(120)
 
 
+def test_an_unfinished_purge_rests_for_as_long_as_its_batch_took():
+    chores = upkeep(maintenance_interval=3600 * SECOND)
+    chores.queue_due_commands(now=at(60))
+    assert PURGE in take_all(chores)
+    chores.rest_before_next_purge(now=at(62))
+    chores.queue_due_commands(now=at(63))
+    chores.requeue_deferred_commands()
+    assert (take_all(chores), chores.next_check_at) == ([], at(64))
+    chores.queue_due_commands(now=at(64))
+    assert take_all(chores) == [PURGE]
+
+
 def test_where_everything_is_kept_no_purge_is_due():
     chores = upkeep(purges=False, maintenance_interval=3600 * SECOND)
     chores.queue_due_commands(now=T0)

@@ -199,6 +199,19 @@ def test_key_of_marked_work_blocks_until_its_retention_ends(harness, note, ran, 
     assert status() == "erased"
 
 
+def test_a_types_long_retention_keeps_no_job_from_an_erasure(harness):
+    bill = backwave.job("owners.bill", retention={"SUCCEEDED": "3650 days"})(lambda: None)
+    bill.options(owner="acme").enqueue()
+    keyed = bill.options(owner="acme", even_if_closed=True, unique="b", if_duplicate="reject")
+    with_key = keyed.enqueue()
+    harness.run_until_idle()
+    erase()
+    harness.advance(days=6)
+    assert Job.objects.get().id == with_key.id
+    harness.advance(days=2)
+    assert (status(), Job.objects.count()) == ("erased", 0)
+
+
 def test_cancelled_jobs_outlast_their_retention_until_the_erasure(harness, note):
     kept, _purged = (note.options(owner=owner).enqueue() for owner in ("acme", "globex"))
     erase(after="300 days")

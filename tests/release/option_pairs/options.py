@@ -14,6 +14,7 @@ from backwave_django.core.limits.keys import job_limit_keys
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.models import Dependency
 from backwave_django.models.queue import Hold
+from backwave_django.monitor.retention import describe_job_retention
 from tests.support.waiting import PATIENCE_SECONDS
 
 HOUR = timedelta(hours=1)
@@ -251,6 +252,10 @@ OPTION_CASES = {
         {"even_if_closed": True},
         lambda seen: seen.job and seen.job.exemption is not None,
         base={"owner": lambda *_arguments, **_keywords: "acme"},
+    ),
+    "retention": OptionCase(
+        {"retention": {"SUCCEEDED": None}},
+        lambda seen: seen.job and describe_job_retention(seen.job) == "forever",
     ),
     "debounce": unique_key_case("quiet", has_merged, debounce=HOUR),
     "max_wait": unique_key_case(

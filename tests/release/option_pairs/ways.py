@@ -49,6 +49,7 @@ memory_limit              y y y y y y y y y y y y y y
 about                     y y y y y y y y R y y y y y
 owner                     y y y y y y y y R y y y y y
 even_if_closed            y y y y y y y y R y y y y y
+retention                 y y y y y y y y y y y y y y
 unique                    y y y y y y R R R R R y R R
 if_duplicate              y y y y y y R R R R R y R R
 if_duplicate.wait         y y y y R R R R R y R y R R

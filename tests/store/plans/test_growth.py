@@ -135,6 +135,42 @@ def test_batch_of_a_purge_does_not_read_other_jobs(open_store):
     assert_grows_at_most(1.2, measure, sizes=(1_500, 4_500))
 
 
+def finish(count, *, wire_name, **fields):
+    Job.objects.bulk_create(
+        JobFactory.build(state="succeeded", wire_name=wire_name(n), **fields) for n in range(count)
+    )
+
+
+@pytest.mark.database("postgresql", "mysql")
+def test_purge_does_not_read_the_jobs_that_are_kept_longer(open_store):
+    def measure(count):
+        start_afresh()
+        finish(count, wire_name=lambda _: "shop.bill", terminal_at=T0 - DAY)
+        finish(100, wire_name=lambda _: "shop.view", terminal_at=T0)
+        production.analyze()
+        store = open_store(list_declared_periods=lambda: {"shop.bill": {"succeeded": None}})
+        reads = reads_of(store, lambda: store.purge(limit=1_000, now=LATER))
+        assert Job.objects.count() == count
+        return reads
+
+    assert_grows_at_most(1.3, measure, sizes=(500, 2_500))
+
+
+@pytest.mark.database("postgresql", "mysql")
+def test_later_batch_of_a_purge_does_not_read_each_type(open_store):
+    def measure(types):
+        start_afresh()
+        finish(2_000, wire_name=lambda n: f"shop.type{n % types}")
+        production.analyze()
+        store = open_store()
+        store.purge(limit=100, now=LATER)
+        reads = reads_of(store, lambda: store.purge(limit=100, now=LATER))
+        assert Job.objects.count() == 1_800
+        return reads
+
+    assert_grows_at_most(1.5, measure, sizes=(1, 500))
+
+
 @pytest.mark.database("postgresql")
 @pytest.mark.parametrize(
     ("model", "fields"),

@@ -48,7 +48,8 @@ from backwave_django.store.maintenance.purging.candidates import (
     SELECT_LAST_SUCCESSES,
     SELECT_PURGE_CANDIDATES,
 )
-from backwave_django.store.maintenance.purging.targets import SELECT_OLDEST_ROW_TIMES
+from backwave_django.store.maintenance.purging.snoozes import SELECT_JOBS_WITH_MANY_RUNS
+from backwave_django.store.maintenance.purging.targets import SELECT_OLDEST_JOBS
 from backwave_django.store.report.postgresql import build_report_query
 from backwave_django.store.report.unroutable import (
     MAKE_UNROUTABLE_JOBS_DUE,
@@ -243,7 +244,7 @@ def test_survey_steps_from_level_to_level(backlog: PumpStore) -> None:
 
 
 @postgres
-def test_purge_steps_from_queue_to_queue(store: PumpStore) -> None:
+def test_purge_steps_from_type_to_type(store: PumpStore) -> None:
     JobFactory.create_batch(300, state="succeeded")
     with connection.cursor() as cursor:
         cursor.execute(
@@ -251,9 +252,9 @@ def test_purge_steps_from_queue_to_queue(store: PumpStore) -> None:
             "'id', gen_random_uuid()))).* FROM backwave_job j, generate_series(1, 70)"
         )
         cursor.execute("ANALYZE")
-    found = plan(store, SELECT_OLDEST_ROW_TIMES, {})
+    found = plan(store, SELECT_OLDEST_JOBS, {})
     assert walks(found) == []
-    assert indexes(found) == {"backwave_job_retention"}
+    assert indexes(found) == {"backwave_job_purge"}
 
 
 @pytest.mark.database("sqlite")
@@ -277,9 +278,10 @@ def test_purge_steps_from_queue_to_queue(store: PumpStore) -> None:
         (TRY_LOCK_JOBS_PAST_DEADLINE, "backwave_job_deadline"),
         (MAKE_UNROUTABLE_JOBS_DUE, "backwave_job_unroutable"),
         (TRY_LOCK_ORPHANED_JOBS, "backwave_job_leased"),
-        (SELECT_PURGE_CANDIDATES, "backwave_job_retention"),
+        (SELECT_PURGE_CANDIDATES, "backwave_job_purge"),
         (SELECT_LAST_SUCCESSES, "backwave_job_one_tick"),
-        (SELECT_OLDEST_ROW_TIMES, "backwave_job_retention"),
+        (SELECT_OLDEST_JOBS, "backwave_job_purge"),
+        (SELECT_JOBS_WITH_MANY_RUNS, "backwave_job_many_runs"),
         (SELECT_EXPIRED_LEASES, "backwave_lease_expires"),
         (SELECT_HOURLY_FAILURE_COUNTS, "backwave_job_failing"),
         (SELECT_FAILURE_MESSAGES, "backwave_job_failing"),
@@ -291,6 +293,12 @@ def test_sqlite_uses_the_partial_indexes(
     steps = sqlite_steps(store, statement)
     assert [step for step in steps if step in {"SCAN j", "SCAN l", "SCAN backwave_job"}] == []
     assert any(f"INDEX {index} " in f"{step} " for step in steps)
+
+
+@pytest.mark.database("sqlite")
+def test_sqlite_skips_from_type_to_type(store: PumpStore) -> None:
+    search = "((state,queue,wire_name,terminal_at)>(?,?,?,?))"
+    assert any(search in step for step in sqlite_steps(store, SELECT_OLDEST_JOBS))
 
 
 def statements_of_the_store() -> dict[str, Statement[Any]]:

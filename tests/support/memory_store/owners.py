@@ -86,7 +86,7 @@ def _pass_stage(tables, owner, *, now):
                 if job.new.exemption is Exemption.MARKED and job.state in FAILED_STATES:
                     yield Obstacle.FAILED_JOB, job.id
         case VisitStage.DELETE_JOBS:
-            jobs = [job for job in jobs if not _is_left_to_retention(job)]
+            jobs = [job for job in jobs if not _is_left_to_retention(tables, job, now=now)]
             obstacles = {job.id: _find_obstacle(tables, job) for job in jobs}
             sweeps.delete_jobs(tables, [job.id for job in jobs if not obstacles[job.id]])
             yield from ((obstacles[job.id], job.id) for job in jobs if obstacles[job.id])
@@ -94,14 +94,17 @@ def _pass_stage(tables, owner, *, now):
             _delete_schedules(tables, owner.name)
 
 
-def _is_left_to_retention(job):
+def _is_left_to_retention(tables, job, *, now):
     if job.new.exemption is not Exemption.MARKED or job.new.unique_key is None:
         return False
     blocking_states = {
         IfDuplicate.REJECT: {JobState.SUCCEEDED, JobState.CANCELLED},
         IfDuplicate.ALLOW_AFTER_FAILURE: {JobState.SUCCEEDED},
     }
-    return job.state in blocking_states.get(job.new.if_duplicate, ())
+    if job.state not in blocking_states.get(job.new.if_duplicate, ()):
+        return False
+    cutoff = tables.settings.retention.purge_cutoff(job.state, queue=job.new.queue, now=now)
+    return cutoff is None or job.terminal_at >= cutoff
 
 
 def _delete_schedules(tables, owner):

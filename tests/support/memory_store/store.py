@@ -23,6 +23,7 @@ from tests.support.memory_store import (
     owners,
     registry,
     reports,
+    retention_rules,
     schedules,
     sweeps,
     trials,
@@ -56,6 +57,8 @@ if TYPE_CHECKING:
         PumpStatus,
     )
     from backwave_django.core.lifecycle.outcomes import Outcome, ReportedOutcome
+    from backwave_django.core.lifecycle.retention import DeclaredPeriods
+    from backwave_django.core.lifecycle.type_retention import RuleChange
     from backwave_django.core.lifecycle.workflows import NewWorkflow, RetryScope
     from backwave_django.core.limits.keys import DeclaredLimits, LimitChange
     from backwave_django.core.schedules.schedule import (
@@ -290,6 +293,14 @@ class MemoryStore:
     def purge(self, *, limit: int, now: datetime) -> SweepResult:
         """See ``Store.purge``."""
         return sweeps.purge(self.tables, limit=limit, now=now)
+
+    def declare_retention(
+        self, declared: DeclaredPeriods, *, owner: str, may_shorten: bool, now: datetime
+    ) -> tuple[RuleChange, ...]:
+        """See ``Store.declare_retention``."""
+        return retention_rules.declare_retention(
+            self.tables, declared, owner=owner, may_shorten=may_shorten, now=now
+        )
 
     @enqueues_observers
     def cancel(

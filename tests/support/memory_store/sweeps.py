@@ -32,6 +32,7 @@ from tests.support.memory_store.lease_endings import (
     settle_ended_leases,
 )
 from tests.support.memory_store.registry import retire
+from tests.support.memory_store.retention_rules import read_job_periods
 from tests.support.memory_store.rows import OutcomeRow
 from tests.support.memory_store.tables import UNFINISHED_STATES
 
@@ -40,6 +41,7 @@ if TYPE_CHECKING:
     from datetime import datetime
     from uuid import UUID
 
+    from backwave_django.core.lifecycle.type_retention import JobPeriods
     from tests.support.memory_store.rows import JobRow, LeaseRow
     from tests.support.memory_store.tables import Tables
 
@@ -163,20 +165,21 @@ def purge(tables: Tables, *, limit: int, now: datetime) -> SweepResult:
     unfinished_workflows = {
         job.new.workflow for state in UNFINISHED_STATES for job in tables.by_state[state].values()
     }
-    needed = _find_jobs_still_needed(tables, now=now)
+    periods = read_job_periods(tables)
+    needed = _find_jobs_still_needed(tables, periods, now=now)
     old = sorted(
-        (job.terminal_at, job.id)
+        (state, job.new.queue, job.new.wire_name, job.terminal_at, job.id)
         for state in TERMINAL_JOB_STATES
         for job in tables.unlocked_jobs(state)
         if job.terminal_at is not None
-        and (horizon := retention.purge_cutoff(state, queue=job.new.queue, now=now)) is not None
+        and (horizon := _get_cutoff(periods, job, now=now)) is not None
         and job.terminal_at < horizon
         and (job.new.workflow is None or job.new.workflow not in unfinished_workflows)
         and not has_unfinished_child(tables, job)
         and job.id not in needed
         and not (horizon < now and _is_last_success_of_live_schedule(tables, job))
     )
-    delete_jobs(tables, [job_id for _, job_id in old[:limit]])
+    delete_jobs(tables, [job_id for *_, job_id in old[:limit]])
     if retention.operator_actions is not None:
         cutoff = now - retention.operator_actions
         tables.actions[:] = [action for action in tables.actions if action.at >= cutoff]
@@ -197,7 +200,13 @@ def _is_last_success_of_live_schedule(tables: Tables, job: JobRow) -> bool:
     return bool(successes) and max(successes)[1] == job.id
 
 
-def _find_jobs_still_needed(tables: Tables, *, now: datetime) -> set[UUID]:
+def _get_cutoff(periods: JobPeriods, job: JobRow, *, now: datetime) -> datetime | None:
+    return periods.purge_cutoff(
+        job.state, queue=job.new.queue, wire_name=job.new.wire_name, now=now
+    )
+
+
+def _find_jobs_still_needed(tables: Tables, periods: JobPeriods, *, now: datetime) -> set[UUID]:
     """Return the jobs that are needed by a job that is unfinished or may still be requeued."""
 
     def may_run(job: JobRow) -> bool:
@@ -206,7 +215,7 @@ def _find_jobs_still_needed(tables: Tables, *, now: datetime) -> set[UUID]:
         owner = tables.closed_owners.get(job.new.owner)
         if job.state is JobState.CANCELLED and owner and owner.erase_at and owner.erase_at > now:
             return True
-        horizon = tables.settings.retention.purge_cutoff(job.state, queue=job.new.queue, now=now)
+        horizon = _get_cutoff(periods, job, now=now)
         return horizon is None or job.terminal_at >= horizon
 
     needs: dict[UUID, set[UUID]] = {}

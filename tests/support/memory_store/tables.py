@@ -12,6 +12,7 @@ from backwave_django.core.claim.memory import ClaimCache
 from backwave_django.core.lifecycle.job import EdgeMode
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState
+from backwave_django.core.lifecycle.type_retention import RuleKey, TypeRule
 from backwave_django.core.lifecycle.workflow_seals import WorkflowSeal
 from backwave_django.core.limits.holds import Outage
 from backwave_django.core.limits.keys import DeclaredLimits, LimitTable, resolve_limit
@@ -101,6 +102,7 @@ class Tables:
     #: Until when a pump skips a job type, at a version, and leaves it to other pumps.
     skipped_types_until: dict[tuple[UUID, str, int], datetime] = field(default_factory=dict)
     held_schedules: set[str] = field(default_factory=set)
+    retention_rules: dict[tuple[str, RuleKey], TypeRule] = field(default_factory=dict)
 
     def state_of(self, job_id: UUID) -> JobState | None:
         """Return the job's state, or ``None`` when it is gone."""

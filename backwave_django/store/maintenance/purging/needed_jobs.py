@@ -5,13 +5,13 @@ workflow, the jobs whose handles it has saved, and the children that its failure
 because a requeue brings those back. Whatever a needed job needs must stay too.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from datetime import datetime
 from typing import Final, NamedTuple
 from uuid import UUID
 
 from backwave_django.core.lifecycle.checkpoints import handle_key
-from backwave_django.core.lifecycle.retention import Retention
+from backwave_django.core.lifecycle.type_retention import JobPeriods
 from backwave_django.store.job_deletion import EndedJob
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import IdRow, Statement
@@ -26,6 +26,7 @@ class _KeepReasonRow(NamedTuple):
     id: UUID
     state: str
     queue: str
+    wire_name: str
     ended_at: datetime | None
     needed: UUID
 
@@ -38,7 +39,7 @@ def _build_keep_reasons_query(
     ``index`` is the index on that column. PostgreSQL takes no hints, so the query asks for its
     order. With a plain join, a plan that was made for small tables would read all jobs.
     """
-    start = f"SELECT j.id, j.state, j.queue, j.terminal_at AS ended_at, {select}"
+    start = f"SELECT j.id, j.state, j.queue, j.wire_name, j.terminal_at AS ended_at, {select}"
     lookup = f"CROSS JOIN LATERAL (SELECT * FROM {{job}} WHERE id = {job} LIMIT 1) j"  # noqa: S608 - constants
     join = f"{{join_in_order}} {{job}} j{{index:PRIMARY}} ON j.id = {job} WHERE {where}"
     return Statement(
@@ -69,8 +70,8 @@ _KEEP_REASON_QUERIES: Final = (
         index="backwave_dependency_child",
     ),
     Statement(
-        "SELECT j.id, j.state, j.queue, j.terminal_at AS ended_at, j.workflow AS needed"
-        " FROM {job} j{index:backwave_job_workflow}"
+        "SELECT j.id, j.state, j.queue, j.wire_name, j.terminal_at AS ended_at,"
+        " j.workflow AS needed FROM {job} j{index:backwave_job_workflow}"
         " WHERE j.workflow {any:ids} AND j.state <> 'succeeded'",
         _KeepReasonRow,
     ),
@@ -96,7 +97,12 @@ MAX_DEPENDENCY_DEPTH: Final = 100
 
 
 def find_jobs_still_needed(
-    session: Session, jobs: Sequence[EndedJob], known: dict[UUID, bool], *, now: datetime
+    session: Session,
+    jobs: Sequence[EndedJob],
+    known: dict[UUID, bool],
+    periods: JobPeriods,
+    *,
+    now: datetime,
 ) -> set[UUID]:
     """Return the ``jobs`` that an unfinished or requeueable job still needs.
 
@@ -109,7 +115,6 @@ def find_jobs_still_needed(
     # Follow the reasons outwards, from the IDs of the jobs and their workflows to the jobs
     # that need them, one generation at a time.
     frontier = {key for job in jobs for key in (job.id, job.workflow) if key}
-    retention = session.settings.retention
     for _ in range(MAX_DEPENDENCY_DEPTH):
         visited |= frontier
         cached = (frontier - batch_ids) & known.keys()
@@ -123,7 +128,7 @@ def find_jobs_still_needed(
         }
         reasons = _read_keep_reasons(session, frontier)
         rows += reasons
-        needed |= {row.id for row in reasons if _may_still_run(row, retention, now=now)}
+        needed |= {row.id for row in reasons if _may_still_run(row, periods, now=now)}
         frontier = {row.id for row in reasons} - visited - needed
     if needed:
         _add_what_they_need(needed, rows)
@@ -140,20 +145,29 @@ def _add_what_they_need(needed: set[UUID], reasons: Sequence[_KeepReasonRow]) ->
 
 def _read_keep_reasons(session: Session, ids: set[UUID]) -> list[_KeepReasonRow]:
     """Return the jobs that would directly need one of these jobs or workflows in order to run."""
-    fetch = session.executor.fetch
-    # A job that has saved another job's handle has a checkpoint with that ID, stored as text.
-    names = [handle_key(referenced_id) for referenced_id in ids]
-    handle_rows = fetch(_SELECT_HANDLE_REFERENCES, {"names": names})
-    reasons = [row._replace(needed=UUID(str(row.needed))) for row in handle_rows]
+    reasons = _read_handle_references(session, ids)
+    parameters = {"ids": sorted(ids)}
     for query in _KEEP_REASON_QUERIES:
-        reasons += fetch(query, {"ids": sorted(ids)})
+        reasons += session.executor.fetch(query, parameters)
     return reasons
 
 
-def _may_still_run(job: _KeepReasonRow, retention: Retention, *, now: datetime) -> bool:
+def find_jobs_with_saved_handles(session: Session, job_ids: Iterable[UUID]) -> set[UUID]:
+    """Return those of these jobs whose handles some job has saved."""
+    return {row.needed for row in _read_handle_references(session, job_ids)}
+
+
+def _read_handle_references(session: Session, ids: Iterable[UUID]) -> list[_KeepReasonRow]:
+    # A job that has saved another job's handle has a checkpoint with that ID, stored as text.
+    names = [handle_key(referenced_id) for referenced_id in ids]
+    rows = session.executor.fetch(_SELECT_HANDLE_REFERENCES, {"names": names})
+    return [row._replace(needed=UUID(str(row.needed))) for row in rows]
+
+
+def _may_still_run(job: _KeepReasonRow, periods: JobPeriods, *, now: datetime) -> bool:
     """Return whether a job is unfinished, or can be requeued and is within its retention."""
     if job.ended_at is None:
         return True
-    cutoff = retention.purge_cutoff(job.state, queue=job.queue, now=now)
+    cutoff = periods.purge_cutoff(job.state, queue=job.queue, wire_name=job.wire_name, now=now)
     is_retained = cutoff is None or job.ended_at >= cutoff
     return is_retained and job.state != "succeeded"

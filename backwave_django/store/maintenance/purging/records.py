@@ -1,10 +1,9 @@
 """Purges the records that are kept for operators: audit entries, dead pumps and failures."""
 
 from datetime import datetime
-from typing import Final
+from typing import Final, NamedTuple
 
 from backwave_django.core.bounds import PURGE_BATCH, PURGE_INTERVAL
-from backwave_django.store.maintenance.purging.targets import PurgeTarget
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.steps import (
@@ -13,6 +12,21 @@ from backwave_django.store.sql.steps import (
     delete_where,
 )
 
+
+class _OldestRecordRow(NamedTuple):
+    """The time of the oldest row of one ``kind``, which names a retention setting."""
+
+    kind: str
+    at: datetime | None
+
+
+_SELECT_OLDEST_RECORDS: Final = Statement(
+    """
+SELECT 'operator_actions' AS kind, min(a.at) AS at FROM {action} a
+UNION ALL SELECT 'dead_pumps', min(p.seen_at) FROM {pump} p
+""",
+    _OldestRecordRow,
+)
 _OLD_AUDIT_ENTRIES_SQL: Final = (
     f" SELECT a.id FROM {{action}} a WHERE a.at < %(horizon)s ORDER BY a.at LIMIT {PURGE_BATCH}"  # noqa: S608 - a constant
 )
@@ -49,16 +63,18 @@ _DELETE_OLD_FAILURE_GROUPS: Final = delete_where(
 )
 
 
-def is_record_target(target: PurgeTarget) -> bool:
-    """Return whether a target is the audit log or the dead pumps, rather than jobs."""
-    return target.kind in _DELETE_RECORDS_BY_KIND
-
-
-def purge_records(session: Session, target: PurgeTarget, *, now: datetime) -> None:
-    """Delete old audit entries or dead pumps, whichever ``target`` names."""
-    if target.kind == "dead_pumps":
-        _archive_pump_names(session, before=target.cutoff, now=now)
-    session.executor.execute(_DELETE_RECORDS_BY_KIND[target.kind], {"horizon": target.cutoff})
+def purge_records(session: Session, *, now: datetime) -> None:
+    """Delete old audit entries and dead pumps."""
+    executor = session.executor
+    # Mostly nothing is past its retention, and this read shows it without a transaction.
+    for kind, oldest_at in executor.fetch(_SELECT_OLDEST_RECORDS, {}):
+        cutoff = session.settings.retention.purge_cutoff(kind, now=now)
+        if oldest_at is None or cutoff is None or oldest_at >= cutoff:
+            continue
+        with executor.transaction():
+            if kind == "dead_pumps":
+                _archive_pump_names(session, before=cutoff, now=now)
+            executor.execute(_DELETE_RECORDS_BY_KIND[kind], {"horizon": cutoff})
 
 
 def _archive_pump_names(session: Session, *, before: datetime, now: datetime) -> None:

@@ -5,18 +5,18 @@ from datetime import datetime
 from msgspec import Struct
 
 from backwave_django.core.contract import SweepResult
-from backwave_django.store.claim.floors import are_reads_slow
+from backwave_django.core.lifecycle.type_retention import JobPeriods
 from backwave_django.store.endings.lost_dependents import delete_old_notices
-from backwave_django.store.maintenance.purging.candidates import PurgeScanPosition
+from backwave_django.store.maintenance.purging.candidates import PurgePass, choose_jobs_to_purge
 from backwave_django.store.maintenance.purging.jobs import purge_jobs
 from backwave_django.store.maintenance.purging.limit_state import purge_limit_state
 from backwave_django.store.maintenance.purging.records import (
     delete_old_failure_groups,
-    is_record_target,
     purge_records,
 )
-from backwave_django.store.maintenance.purging.targets import PurgeTarget, find_purge_targets
+from backwave_django.store.maintenance.purging.snoozes import purge_old_snoozes
 from backwave_django.store.report.attempt_counts import delete_old_attempt_counts
+from backwave_django.store.retention_rules import read_job_periods
 from backwave_django.store.sql.faults import database_errors, is_foreign_key_violation
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.write_lock import yield_to_other_writers
@@ -30,28 +30,14 @@ def purge(session: Session, *, limit: int, now: datetime) -> SweepResult:
         delete_old_attempt_counts(session, before=counted_until)
     delete_old_failure_groups(session, now=now)
     delete_old_notices(session, now=now)
-    targets, clock = _find_or_reuse_targets(session, now=now)
-    if not targets:
-        return SweepResult(count=0, full=False, clock=session.record_database_time(clock))
-    count, full = _purge_batch_halving_on_fk_error(session, targets, limit=limit, now=now)
+    purge_records(session, now=now)
+    periods = read_job_periods(session)
+    count, has_more_jobs = _purge_batch_halving_on_fk_error(session, periods, limit=limit, now=now)
+    has_more_snoozes = purge_old_snoozes(session, periods, limit=limit, now=now)
+    full = has_more_jobs or has_more_snoozes
     if full:
         yield_to_other_writers(session)
     return SweepResult(count=count, full=full, clock=session.clock())
-
-
-def _find_or_reuse_targets(
-    session: Session, *, now: datetime
-) -> tuple[list[PurgeTarget], datetime]:
-    """Return the targets that have anything to purge, and the time.
-
-    In the middle of a backlog, reuse the last targets if dead rows make reads slow. A new search
-    would have to read past all the jobs that were just deleted.
-    """
-    scan = session.get_state(PurgeScanPosition)
-    if scan.targets and scan.can_continue(now=now) and are_reads_slow(session):
-        return scan.targets, now
-    scan.targets, clock = find_purge_targets(session.executor, session.settings.retention, now=now)
-    return scan.targets, clock
 
 
 class _ReducedPurgeBatchSize(Struct):
@@ -61,7 +47,7 @@ class _ReducedPurgeBatchSize(Struct):
 
 
 def _purge_batch_halving_on_fk_error(
-    session: Session, targets: list[PurgeTarget], *, limit: int, now: datetime
+    session: Session, periods: JobPeriods, *, limit: int, now: datetime
 ) -> tuple[int, bool]:
     """Purge one batch. Return how many jobs were deleted, and whether the batch was full.
 
@@ -74,7 +60,7 @@ def _purge_batch_halving_on_fk_error(
     while True:
         try:
             count, kept = _purge_batch(
-                session, targets, limit=size, postpone_all=is_referenced, now=now
+                session, periods, limit=size, postpone_all=is_referenced, now=now
             )
         except database_errors() as error:
             if is_referenced or not is_foreign_key_violation(error):
@@ -94,16 +80,17 @@ def _purge_batch_halving_on_fk_error(
 
 
 def _purge_batch(
-    session: Session, targets: list[PurgeTarget], *, limit: int, postpone_all: bool, now: datetime
+    session: Session, periods: JobPeriods, *, limit: int, postpone_all: bool, now: datetime
 ) -> tuple[int, int]:
-    """Delete old jobs and records in one transaction.
+    """Delete old jobs in one transaction.
 
-    Return how many jobs were deleted, and how many were postponed for a day.
+    Return how many were deleted, and how many were postponed for a day.
     """
-    with session.executor.transaction():
-        job_targets = [target for target in targets if not is_record_target(target)]
-        counts = purge_jobs(session, job_targets, limit=limit, postpone_all=postpone_all, now=now)
-        for target in targets:
-            if is_record_target(target):
-                purge_records(session, target, now=now)
+    batch = choose_jobs_to_purge(session, periods, limit=limit, now=now)
+    counts = (0, 0)
+    if batch.jobs:
+        with session.executor.transaction():
+            counts = purge_jobs(session, batch.jobs, periods, postpone_all=postpone_all, now=now)
+    # The pass advances only after the commit. If some jobs were locked, it ends here.
+    session.get_state(PurgePass).targets = batch.targets_left if sum(counts) == limit else ()
     return counts

@@ -265,9 +265,11 @@ def test_purges_come_round_once_a_minute():
     driver.step(TICK, now=at(60))
     asked = driver.step(heartbeat_returned(), now=at(60))
     assert asked == (c.Purge(limit=1_000),)
-    assert driver.step(e.SweepReturned(answer=sweep_result(1_000, full=True)), now=at(60)) == ()
-    assert driver.step(IDLE, now=at(60)) == asked
-    assert driver.step(e.SweepReturned(answer=sweep_result(3)), now=at(60)) == ()
+    assert driver.step(e.SweepReturned(answer=sweep_result(1_000, full=True)), now=at(61)) == ()
+    # The batch has taken a second, so jobs have the pump for the next one.
+    assert (driver.step(IDLE, now=at(61)), driver.wake_at) == ((), at(62))
+    assert driver.step(TICK, now=at(62)) == asked
+    assert driver.step(e.SweepReturned(answer=sweep_result(3)), now=at(62)) == ()
 
 
 def test_swept_leases_are_polled_for_at_once():
