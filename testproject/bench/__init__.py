@@ -41,6 +41,7 @@ Situations:
   fan-in-empty, fan-in-sleeping
                      the two gathers of the fan-in workload
   feature-WORKLOAD   the time for each job of the workloads from atomic to harness-job
+  item-life          the workload items-life with 20,000 items; it runs only if you name it
   snapshot-KIND      the buffers per job at 20 jobs per second, once a snapshot has been open for
                      15,000 jobs (this and the following need --postgres)
   last-limited-NEIGHBOUR
@@ -55,6 +56,9 @@ Workloads:
   items              orm jobs in calls of 200, with one read and one write for each call; the peers
                      make a call for each item, except celery-batches
   items-keys         the same with 5,000 values of a second argument, which keep jobs apart
+  items-life         the CPU time of worker and server for such a job, from its enqueue to its purge
+  items-volume       such jobs at a steady rate, with a retention of a minute and beside plain jobs:
+                     the last quarter's rate, size and latency, and their ratios to the second's
   enqueue-item       the time of enqueuing such a job, relative to a plain one
   mail, mixed        jobs that read twice, wait 50 ms and write; nine orm jobs to one of these
   own_process        the CPU time of an orm job that has a process of its own
@@ -144,6 +148,8 @@ Environment variables:
   BENCH_CHART        where endurance saves its chart (build/endurance.svg), beside its samples
   BENCH_SNAPSHOT_SECONDS
                      how long endurance keeps its snapshot open (600 at the full size)
+  BENCH_VOLUME_MINUTES, BENCH_VOLUME_RATE
+                     the length of items-volume (20), and its items per second (2000)
   BENCH_POOL_PROCESSES, BENCH_CELERY_PROCESSES
                      the pool sizes of processes-on-backwave (--slots), and of celery-tuned (4)
   BENCH_THREAD_AT_IMPORT=1

@@ -53,6 +53,7 @@ OURS = (
     "wake",
     "compute",
     "items-keys",
+    "items-life",
     "enqueue-item",
 )
 ASYNC_QUERIES = "async-queries"
@@ -60,8 +61,8 @@ ASYNC_QUERIES = "async-queries"
 ASYNC = ("await", ASYNC_QUERIES)
 #: Not among ``all``, because they take minutes, and need PostgreSQL.
 STATEMENT_COSTS = ("fleet", "snapshot")
-#: Not among ``all`` either: at its full size, it takes an hour.
-ENDURANCE = ("endurance",)
+#: Not among ``all`` either: at their full size, they take up to an hour.
+ENDURANCE = ("endurance", "items-volume")
 FLAT = (
     "flat-backlog",
     "flat-future",
@@ -79,6 +80,8 @@ _FUNCTIONS = {
     "enqueue-item": "testproject.bench.workloads.enqueue_item",
     "fan-in": "testproject.bench.releases.fan_in.fan_in",
     "fleet": "testproject.bench.fleet.fleet",
+    "items-life": "testproject.bench.releases.item_life.items_life",
+    "items-volume": "testproject.bench.endurance.volume.items_volume",
     "snapshot": "testproject.bench.releases.snapshots.snapshot",
 }
 

@@ -16,6 +16,8 @@ HEADLINE = {
     "orm": "rate_to_body",
     "items": "rate_to_commit",
     "items-keys": "rate_to_commit",
+    "items-life": "life_us",
+    "items-volume": "mib_ratio",
     "enqueue-item": "of_plain",
     "async-queries": "rate_to_body",
     "mail": "rate_to_body",

@@ -86,6 +86,12 @@ if os.environ.get("BENCH_SECRET_KEY"):
     INSTALLED_APPS.append("testproject.bench.releases")
 if os.environ.get("BENCH_RETENTION"):
     BACKWAVE["RETENTION"] = {"SUCCEEDED": int(os.environ["BENCH_RETENTION"])}
+if os.environ.get("BENCH_GROUP_RETENTION"):
+    _periods = {"SUCCEEDED": int(os.environ["BENCH_GROUP_RETENTION"])}
+    BACKWAVE["GROUPS"]["bench"]["RETENTION"] = _periods
+if os.environ.get("BENCH_TYPE_RETENTION"):
+    _periods = {"SUCCEEDED": int(os.environ["BENCH_TYPE_RETENTION"])}
+    BACKWAVE["JOB_OPTIONS"] = {"bench.*": {"retention": _periods}}
 for _name, _value in settings_of(os.environ.get("BENCH_CONTESTANT", "backwave")).items():
     if _name == "INSTALLED_APPS":
         INSTALLED_APPS += [app for app in _value if app not in INSTALLED_APPS]

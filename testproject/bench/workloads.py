@@ -69,8 +69,12 @@ class Bench:
     def end_round(self) -> None:
         """Stop the standing workers of a contestant that cannot be left suspended."""
         if not self.contestant.can_be_suspended:
-            self.cleanup.close()
-            self._standing.clear()
+            self.stop_standing_workers()
+
+    def stop_standing_workers(self) -> None:
+        """Stop the workers that stay up between rounds."""
+        self.cleanup.close()
+        self._standing.clear()
 
     def workers(self, count: int) -> Any:
         """Start ``count`` worker processes."""

@@ -75,6 +75,7 @@ def _list_situations() -> dict[str, Situation]:
         found[name] = Situation("fan_in.gather_milliseconds", "ms", (seconds,))
     for name in FEATURES:
         found[f"feature-{name}"] = Situation("features.milliseconds", "ms", (name,))
+    found["item-life"] = Situation("item_life.microseconds", "µs CPU", ())
     return found
 
 
@@ -104,10 +105,11 @@ POSTGRESQL_SITUATIONS: Final = {
 }
 SITUATIONS: Final = _list_situations() | POSTGRESQL_SITUATIONS
 #: Rekeying happens once per new limit, so its speed does not decide about a release.
-#: Versions before 1.3 cannot supersede.
+#: Versions before 1.3 cannot supersede, and those before 2.2 have no batches.
 ON_REQUEST: Final = frozenset(
     (
         *FULL_SIZE_SITUATIONS,
+        "item-life",
         *(name for name in SITUATIONS if name.endswith(("rekeyed", "unkeyed", "supersede"))),
     )
 )

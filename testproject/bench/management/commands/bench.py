@@ -46,7 +46,7 @@ from testproject.bench.report import HEADLINE, medians, ratio, table
 
 ROOT = Path(__file__).resolve().parents[4]
 #: The first round of these does not count: it starts the workers, or compiles modules.
-_WARMED = (*DRAINS, ASYNC_QUERIES, "items-keys", "keys-insert", "start", "setup")
+_WARMED = (*DRAINS, ASYNC_QUERIES, "items-keys", "items-life", "keys-insert", "start", "setup")
 _GROUPS = {"all": WORKLOADS, "flat": FLAT, "requests": tuple(REQUESTS)}
 
 
@@ -207,8 +207,8 @@ def _add_comparison_options(parser: ArgumentParser) -> None:
         "--situation",
         action="append",
         metavar="PATTERN",
-        help="compare only rows such as 'limited-*' (default: all but 'full-*', '*keyed' "
-        "and '*supersede')",
+        help="compare only rows such as 'limited-*' (default: all but 'full-*', '*keyed', "
+        "'item-life' and '*supersede')",
     )
 
 
