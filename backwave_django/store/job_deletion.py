@@ -140,19 +140,39 @@ _DELETE_WITH_RELATED: Final = (
 IS_SIMPLE_SUCCESS_SQL: Final = (
     "(j.state = 'succeeded' AND j.workflow IS NULL AND j.unique_key IS NULL AND j.kept_key IS NULL)"
 )
-# This looks into each table from which ``delete_jobs`` deletes a job's rows, except the outcomes.
-_SELECT_JOBS_WITH_RELATED_ROWS: Final = Statement(
-    """
-SELECT o.id FROM {ids:jobs} WHERE COALESCE(
-  (SELECT 1 FROM {dependency} d{index:backwave_dependency_edge} WHERE d.parent_id = o.id LIMIT 1),
-  (SELECT 1 FROM {dependency} d{index:backwave_dependency_child} WHERE d.child_id {is_key:o.id}
-    ORDER BY d.child_id LIMIT 1),
-  (SELECT 1 FROM {checkpoint} c{index:backwave_checkpoint_name} WHERE c.job_id = o.id LIMIT 1),
-  (SELECT 1 FROM {settle} s{index:backwave_settle_parent} WHERE s.parent_id = o.id LIMIT 1)
-) IS NOT NULL
-""",
-    IdRow,
+#: Where ``delete_jobs`` finds the rows of a job, apart from its outcomes: table, column and index.
+_RELATED_ROWS: Final = (
+    ("dependency", "parent_id", "backwave_dependency_edge"),
+    ("dependency", "child_id", "backwave_dependency_child"),
+    ("checkpoint", "job_id", "backwave_checkpoint_name"),
+    ("settle", "parent_id", "backwave_settle_parent"),
 )
+
+
+def _select_jobs_with_related_rows() -> Statement[IdRow]:
+    """Return a SELECT of those ``jobs`` that have any of the ``_RELATED_ROWS``.
+
+    PostgreSQL searches each index for the whole list at once. The others look up each job.
+    """
+    searches = []
+    lookups = []
+    for table, column, index in _RELATED_ROWS:
+        searches.append(
+            f"(SELECT t.{column} AS id FROM {{{table}}} t {{in_index_order}}"  # noqa: S608 - constants
+            f" WHERE t.{column} {{any:jobs}} ORDER BY t.{column})"
+        )
+        lookups.append(
+            f"(SELECT 1 FROM {{{table}}} t{{index:{index}}} WHERE t.{column} = o.id LIMIT 1)"  # noqa: S608 - constants
+        )
+    has_rows = f"COALESCE({', '.join(lookups)}) IS NOT NULL"
+    return Statement(
+        " UNION ".join(searches),
+        IdRow,
+        without_lateral=f"SELECT o.id FROM {{ids:jobs}} WHERE {has_rows}",  # noqa: S608 - constants
+    )
+
+
+_SELECT_JOBS_WITH_RELATED_ROWS: Final = _select_jobs_with_related_rows()
 _DELETE_EMPTY_WORKFLOWS: Final = delete_where(
     "workflow",
     """id {any:flows} AND (SELECT 1 FROM {job} j{index:backwave_job_workflow}

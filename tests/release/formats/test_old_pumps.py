@@ -7,7 +7,8 @@ import pytest
 from django.core.management import call_command
 from django.db import connection
 
-from backwave_django import WorkflowHandle, operations
+import backwave_django as backwave
+from backwave_django import WorkflowHandle, monitor, operations
 from backwave_django.models import Job, Outcome, Pump, Workflow
 from tests.release.formats.archives import PREVIOUS_RELEASE, unpack
 from tests.release.formats.record import HERE
@@ -116,6 +117,18 @@ def test_old_pump_works_during_and_after_the_migrations(without_tables, runner):
     assert (pump.wait(), "halted" in pump.log) == (0, False)
     assert not Job.objects.exclude(spent=0).exists()
     assert Outcome.objects.filter(kind="succeeded").count() == Outcome.objects.count() == total
+
+
+def test_health_check_reports_an_old_pump_beside_a_longer_retention(runner):
+    def list_codes():
+        return [alert.code for alert in monitor.compute_alerts(clock=monitor.database_clock())]
+
+    path = os.pathsep.join(map(str, (unpack(PREVIOUS_RELEASE), HERE / "project")))
+    runner.start(sys.executable, "-P", "-m", "django", "runpumps", environ={"PYTHONPATH": path})
+    runner.until(Pump.objects.exists)
+    assert "early_purge" not in list_codes()
+    backwave.job("formats.bill", retention={"SUCCEEDED": None})(lambda: None)
+    assert "early_purge" in list_codes()
 
 
 def test_old_processes_honour_a_restart_and_run_a_resumed_workflow(runner):

@@ -49,7 +49,7 @@ from backwave_django.store.maintenance.purging.candidates import (
     SELECT_PURGE_CANDIDATES,
 )
 from backwave_django.store.maintenance.purging.snoozes import SELECT_JOBS_WITH_MANY_RUNS
-from backwave_django.store.maintenance.purging.targets import SELECT_OLDEST_JOBS
+from backwave_django.store.maintenance.purging.targets import SELECT_OLDEST_JOBS, PurgeTarget
 from backwave_django.store.report.postgresql import build_report_query
 from backwave_django.store.report.unroutable import (
     MAKE_UNROUTABLE_JOBS_DUE,
@@ -66,6 +66,7 @@ from tests.support.store.plans import (
     sqlite_steps,
     unbounded,
 )
+from tests.support.store.reads import analyzed_plan
 
 postgres = pytest.mark.database("postgresql")
 
@@ -255,6 +256,18 @@ def test_purge_steps_from_type_to_type(store: PumpStore) -> None:
     found = plan(store, SELECT_OLDEST_JOBS, {})
     assert walks(found) == []
     assert indexes(found) == {"backwave_job_purge"}
+
+
+@postgres
+@pytest.mark.django_db
+def test_no_statistics_can_lead_the_purge_to_an_index_of_all_types() -> None:
+    target = PurgeTarget("succeeded", "default", "a", T0, keeps_last_successes=True, after_at=T0)
+    with connection.cursor() as cursor:
+        # Without its own index, the plan shows which others the planner may choose.
+        cursor.execute("DROP INDEX backwave_job_purge; SET LOCAL enable_seqscan = off")
+    parameters = {**target._asdict(), "limit": 10, "now": T0}
+    found = analyzed_plan(default_store(), SELECT_PURGE_CANDIDATES, parameters)
+    assert indexes(found).isdisjoint({"backwave_job_retention", "backwave_job_terminal"})
 
 
 @pytest.mark.database("sqlite")

@@ -33,21 +33,25 @@ class PurgeCandidate(NamedTuple):
     schedule: str | None
 
 
-SELECT_PURGE_CANDIDATES: Final = Statement(
-    fill_sql(
-        """
+_PURGE_CANDIDATES_SQL: Final = fill_sql(
+    """
 SELECT j.terminal_at, j.id, j.workflow, j.schedule
 FROM {job} j{index:backwave_job_purge} {in_index_order}
-WHERE j.state = %(state)s AND j.queue = %(queue)s AND j.wire_name = %(wire_name)s AND {has_ended}
+WHERE j.state = {state} AND j.queue = %(queue)s AND j.wire_name = %(wire_name)s AND {has_ended}
   AND j.terminal_at >= %(after_at)s AND (j.terminal_at > %(after_at)s OR j.id > %(after_id)s)
   AND j.terminal_at < %(cutoff)s AND (j.kept_until IS NULL OR j.kept_until <= %(now)s)
   AND {children_have_ended}
 ORDER BY j.terminal_at, j.id LIMIT %(limit)s
 """,
-        has_ended=IS_IN_PURGE_INDEX_SQL,
-        children_have_ended=CHILDREN_HAVE_ENDED,
-    ),
+    has_ended=IS_IN_PURGE_INDEX_SQL,
+    children_have_ended=CHILDREN_HAVE_ENDED,
+)
+# On Django's connection, PostgreSQL plans with the values. The subquery hides the state, which
+# would let it choose an index that has the jobs of all types.
+SELECT_PURGE_CANDIDATES: Final = Statement(
+    fill_sql(_PURGE_CANDIDATES_SQL, state="(SELECT %(state)s::text)"),
     PurgeCandidate,
+    without_lateral=fill_sql(_PURGE_CANDIDATES_SQL, state="%(state)s"),
 )
 # This leaves out the schedules that were saved at run time, which have a ``shape``. There may be
 # millions, and each purge would have to read past their last successes. IS TRUE keeps the planner
