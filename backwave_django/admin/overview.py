@@ -375,10 +375,14 @@ class _DashboardBuilder:
         slots = sum(view.pump.pool_size for view in overview.pumps)
         since = overview.activity.total.at.isoformat()
         dead = overview.counts[JobState.DEAD_LETTERED]
+        numbers = {"count": format_number(slots), "used": format_number(overview.slots_in_use)}
+        of_slots = _("of %(count)s slots")
+        if overview.has_shared_calls:
+            of_slots = _("in %(used)s of %(count)s slots")
         yield StatTile(
             _("Running"),
             overview.counts[JobState.LEASED],
-            _("of %(count)s slots") % {"count": format_number(slots)},
+            of_slots % numbers,
             self._job_list_url(state="leased"),
         )
         oldest = overview.oldest_due

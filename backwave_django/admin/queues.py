@@ -217,7 +217,10 @@ class QueueAdmin(SinglePageListAdmin, RowActionsAdmin):
 
     def describe_target(self, target: monitor.QueueView, *, clock: datetime) -> ConfirmationDetails:
         """Describe a queue for the confirmation page: job counts, pause, window and limits."""
-        counts = _("%(due)s due, %(running)s running") % target.counts._asdict()
+        counts = _("%(due)s due, %(running)s running") % {
+            "due": target.counts.due,
+            "running": target.counts.running_jobs,
+        }
         return ConfirmationDetails(
             Queue(pk=target.name), [counts, *_describe_queue_restrictions(target)]
         )

@@ -77,7 +77,10 @@ class RunJobForm(ActionForm):
         if isinstance(field.field, TextField) and value != value.strip():
             self._point_out_whitespace(name)
         arguments = {name: None if value is JSON_NULL else value}
-        return coerce_json_arguments(self._job_type, arguments, on_notes=self.notes.extend)[name]
+        value = coerce_json_arguments(self._job_type, arguments, on_notes=self.notes.extend)[name]
+        if self._job_type.batch and name == self._job_type.parameters.ordered[0] and value == []:
+            raise forms.ValidationError(_("Enter at least one item."))
+        return value
 
     def _is_untouched(self, field: forms.BoundField) -> bool:
         """Return whether a field was not submitted, or still has the value that was shown."""

@@ -222,6 +222,7 @@ class Store(Protocol):
         - The outcome's output replaces the job's, however the attempt ended. A success without an
           output removes an earlier one.
         - The outcome's progress replaces the job's. Without one, the job keeps its progress.
+        - The outcome's ``item_record`` replaces the job's, and a success clears that.
         - The outcome's holds begin. A key that is held for longer stays so. A hold for an outage
           also extends the key's outage, by ``extend_outage``.
         - After a release with ``is_owner_closed``, the store cancels the job as ``settle`` would.
@@ -518,6 +519,7 @@ class Store(Protocol):
     ) -> tuple[ActionAnswer, ...]:
         """Requeue ended jobs that did not succeed: due now, all attempts, no deadline. Audited.
 
+        - Items that have given up are revived. ``from_beginning`` also forgets the done ones.
         - A job continues from its checkpoints. ``from_beginning`` deletes them, except for events.
         - ``from_step`` deletes that step and all later checkpoints, except for events. The result
           is ``refused`` if the job has no such step, or its position has moved on since.
@@ -846,7 +848,7 @@ class ClaimRequest(Struct, frozen=True, kw_only=True):
     - ``limit`` counts only the first job of each call. The claim may lease up to ``max_followers``
       further jobs for its calls.
     - ``passed_over`` has the job types for whose calls the pump has no capacity. The claim skips
-      them as if they were paused.
+      them as if they were paused. It may then overlook other jobs among their backlog for a while.
     - A job may be delayed so that its batch can fill. With ``ends_batch_waits``, a claim that finds
       nothing makes such jobs due. Its result is then not exhausted, so the pump claims again.
     """

@@ -40,7 +40,7 @@ class Job(PartiallyIndexedModel):
     closed: it is ``marked``, or it is a ``cleanup``, such as an observer.
 
     A job of a type with ``batch`` has ``batch_items`` items. Its ``batch_key`` is the same for the
-    jobs that can share its call.
+    jobs that can share its call. Its ``item_record`` says which items are done or have failed.
 
     >>> from backwave_django.models import Job
     >>> handle = add.enqueue(1, 2)
@@ -104,6 +104,7 @@ class Job(PartiallyIndexedModel):
     exemption = models.CharField(max_length=8, null=True)  # noqa: DJ001
     batch_key = models.CharField(max_length=40, null=True)  # noqa: DJ001
     batch_items = models.SmallIntegerField(null=True)
+    item_record = models.TextField(null=True)  # noqa: DJ001 - NULL is "nothing reported"
     trace = models.CharField(_("trace"), max_length=255, null=True)  # noqa: DJ001
     created_at = models.DateTimeField(_("enqueued"))
     terminal_at = models.DateTimeField(_("ended"), null=True)

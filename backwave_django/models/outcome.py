@@ -31,8 +31,8 @@ class Outcome(PartiallyIndexedModel):
     fingerprint = models.CharField(max_length=32, null=True)  # noqa: DJ001
     log = models.TextField(null=True)  # noqa: DJ001
     next_due_at = models.DateTimeField(null=True)
-    #: After a shared call, the job that has led it. Only that job's row has the call's log and
-    #: traceback, and the IDs of its ``followers``, in hexadecimal and separated by spaces.
+    #: After a shared call, the job that has led it. Only that job's row has the call's log, and the
+    #: IDs of its ``followers``, in hexadecimal and separated by spaces.
     leader = models.UUIDField(null=True)
     followers = models.TextField(null=True)  # noqa: DJ001 - NULL is "led no shared call"
     #: The limit key whose outage the job waits out until ``next_due_at``.
@@ -50,6 +50,11 @@ class Outcome(PartiallyIndexedModel):
                 name="backwave_outcome_outage",
                 fields=["outage_key", "next_due_at"],
                 condition=models.Q(outage_key__isnull=False),
+            ),
+            models.Index(
+                name="backwave_outcome_call",
+                fields=["leader"],
+                condition=models.Q(leader__isnull=False),
             ),
         ]
 

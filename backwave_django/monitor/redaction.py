@@ -6,7 +6,7 @@ The *outline* of a value is its keys, types and sizes.
 """
 
 import json
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from datetime import date, time, timedelta
 from decimal import Decimal
 from functools import cache
@@ -19,7 +19,10 @@ from msgspec import Struct
 
 from backwave_django.core.celery_names import readable_job_name
 from backwave_django.core.errors import UndecodablePayload
+from backwave_django.core.lifecycle.items import ItemRecord
 from backwave_django.core.lifecycle.observers import OutcomeEvent
+from backwave_django.jobs.declare.registry import registry
+from backwave_django.jobs.enqueue.batches import digest_stored_items
 from backwave_django.jobs.masking.quotes import JobSecrets
 from backwave_django.jobs.masking.text import mask_text
 from backwave_django.jobs.masking.values import (
@@ -28,7 +31,12 @@ from backwave_django.jobs.masking.values import (
     mask_secrets,
     mask_top_level,
 )
-from backwave_django.jobs.payload.codec import DISPLAY_DECODER, EXTRA_PAYLOAD_KEYS, decode
+from backwave_django.jobs.payload.codec import (
+    DISPLAY_DECODER,
+    EXTRA_PAYLOAD_KEYS,
+    decode,
+    decode_call,
+)
 from backwave_django.jobs.payload.encryption import NoDecryptionKey, decrypt
 from backwave_django.models import Job
 from backwave_django.monitor.jobs.checkpoints import DurableStepView
@@ -108,6 +116,32 @@ def render_masked_arguments(payload: str | None, wire_name: str, *, is_whole: bo
         lambda value: _extract_call_arguments(_mask_payload(value, wire_name)),
         is_whole=is_whole,
     )
+
+
+def prepare_masked_items(job: Job, record: ItemRecord) -> Callable[[Sequence[int]], str] | None:
+    """Return a function that renders the masked items with some indexes, on one line.
+
+    Returns ``None`` if ``record`` is about another list than the stored one, as after an upcast.
+    """
+    job_type = registry.declared(job.wire_name)
+    if job_type is None or job_type.batch is None:
+        return None
+    name = job_type.parameters.ordered[0]
+    try:
+        args, kwargs = decode_call(job.payload, tagged_decoder=DISPLAY_DECODER)
+    except UndecodablePayload:
+        return None
+    if digest_stored_items(job.payload, name) != record.digest:
+        return None
+    masked_args, masked_kwargs = mask_call(job.wire_name, args, kwargs)
+    items = masked_args[0] if masked_args else masked_kwargs[name]
+
+    def render(indexes: Sequence[int]) -> str:
+        # A parameter with a name such as ``tokens`` is masked as a whole.
+        chosen = [items[index] for index in indexes] if isinstance(items, list) else items
+        return _truncate_with_notice(json.dumps(chosen, ensure_ascii=False, default=str))
+
+    return render
 
 
 def _mask_payload(call: object, wire_name: str) -> object:

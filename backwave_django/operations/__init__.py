@@ -11,24 +11,29 @@ the database's time. Jobs that an action makes due are due at that time.
 The API reference lists the functions for applications. The others serve the admin and the commands.
 """
 
-from backwave_django.operations.arguments import STATES, actor_for
-from backwave_django.operations.bulk import (
+lazy from backwave_django.operations.arguments import STATES, actor_for
+lazy from backwave_django.operations.bulk import (
     find_parts,
     on_jobs,
     redact_conditions,
     tally,
     target_states,
 )
-from backwave_django.operations.events import end_wait, send_event
-from backwave_django.operations.jobs import Jobs, cancel, delete, requeue, run_now
-from backwave_django.operations.limits import (
+lazy from backwave_django.operations.events import end_wait, send_event
+lazy from backwave_django.operations.jobs import Jobs, cancel, delete, requeue, run_now
+lazy from backwave_django.operations.limits import (
     lift_hold,
     open_queue,
     set_limit,
 )
-from backwave_django.operations.manual_runs import run_job_type
-from backwave_django.operations.owners import close_owner, erase_owner, owner_status, reopen_owner
-from backwave_django.operations.pauses import (
+lazy from backwave_django.operations.manual_runs import run_job_type
+lazy from backwave_django.operations.owners import (
+    close_owner,
+    erase_owner,
+    owner_status,
+    reopen_owner,
+)
+lazy from backwave_django.operations.pauses import (
     pause,
     pause_all,
     pause_job_type,
@@ -36,7 +41,7 @@ from backwave_django.operations.pauses import (
     resume_all,
     resume_job_type,
 )
-from backwave_django.operations.requeues import (
+lazy from backwave_django.operations.requeues import (
     count_dependents,
     dependents_of,
     find_outdated,
@@ -44,7 +49,7 @@ from backwave_django.operations.requeues import (
     find_repeats,
     left_out,
 )
-from backwave_django.operations.schedules import (
+lazy from backwave_django.operations.schedules import (
     acknowledge_schedule,
     delete_schedule,
     pause_schedule,
@@ -52,14 +57,18 @@ from backwave_django.operations.schedules import (
     save_schedule,
     trigger_schedule,
 )
-from backwave_django.operations.upkeep import (
+lazy from backwave_django.operations.upkeep import (
     acknowledge_failure,
     adopt,
     drain,
     purge,
     purge_steps,
 )
-from backwave_django.operations.workflows import cancel_workflow, restart_workflow, retry_workflow
+lazy from backwave_django.operations.workflows import (
+    cancel_workflow,
+    restart_workflow,
+    retry_workflow,
+)
 
 __all__ = [
     "STATES",

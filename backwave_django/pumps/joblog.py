@@ -111,6 +111,7 @@ class JobLog:
         #: The output of ``ctx.stdout`` that has been flushed, but has no final line break yet.
         self._unfinished_lines: list[str] = []
         self._dropped_count = 0
+        self._progress_text = ""
         self._progress_buffer = progress_buffer
         self._journal = journal
         self._secrets: JobSecrets | None = None
@@ -172,6 +173,12 @@ class JobLog:
         if key not in self._mistakes:
             self.add(logging.LogRecord("backwave.job", logging.WARNING, "", 0, message, None, None))
             self._mistakes += (key,)
+
+    def add_progress_text(self, text: str) -> None:
+        """Add a progress message that no job may show, unless it repeats the last one."""
+        if text and text != self._progress_text:
+            self._progress_text = text
+            self.add(_make_output_record(f"progress: {text}"))
 
     def add(self, record: logging.LogRecord) -> None:
         """Add ``record`` to the attempt's log, if ``HISTORY`` keeps details.

@@ -38,9 +38,14 @@ _FAILURE_BY_CAUSE: Final = {
 
 
 def tag_scope(job: LeasedJob | EndedJob) -> None:
-    """Put the job's ID, name, queue and attempt on all events of the current isolation scope."""
-    tags = {"job_id": job.job_id, "job_type": job.wire_name, "queue": job.queue}
-    for key, value in (tags | {"attempt": job.attempt}).items():
+    """Put the job's ID, name, queue and attempt on all events of the current isolation scope.
+
+    A shared call has no ID, because that of its leader would blame a job that may have succeeded.
+    """
+    tags = {"job_type": job.wire_name, "queue": job.queue, "attempt": job.attempt}
+    if not (isinstance(job, LeasedJob) and job.followers):
+        tags["job_id"] = job.job_id
+    for key, value in tags.items():
         sentry_sdk.set_tag(key, str(value))
 
 

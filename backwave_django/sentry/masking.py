@@ -125,7 +125,7 @@ class AttemptMasker(Struct):
         collection = options.get("data_collection") or {}
         return (
             bool(collection.get("queues", options.get("send_default_pii")))
-            and not (is_celery_task(name) or name == MAIL_TYPE)
+            and not (is_celery_task(name) or name == MAIL_TYPE or self.job.followers)
             and len(self.job.payload) <= _MAX_PAYLOAD_CHARS
         )
 

@@ -66,10 +66,22 @@ def add_creation_span(job: NewJob) -> NewJob:
 
 
 def trace_id(job: LeasedJob) -> str | None:
-    """Return the ID of the trace that ``job`` was enqueued in, if there was one."""
+    """Return the ID of the trace that ``job`` was enqueued in, or that of its shared call."""
+    context = _find_context_of_call(job) if job.followers else job.trace
     # In each stored format, the trace ID is the second field.
-    parts = str(job.trace).split("-")
+    parts = str(context).split("-")
     return parts[1] if len(parts) > 1 else None
+
+
+def _find_context_of_call(leader: LeasedJob) -> str | None:
+    if opentelemetry.get_tracer() is not None:
+        return opentelemetry.find_traceparent_of_call(leader.lease_id)
+    return sentry.encode_current_trace_context(None) if reports_to_sentry() else None
+
+
+def identify_message(job: LeasedJob) -> dict[str, str]:
+    """Return the attribute with the job's ID for an attempt's span. A shared call has none."""
+    return {} if job.followers else {"messaging.message.id": str(job.job_id)}
 
 
 def suppress_tracing() -> AbstractContextManager[None]:

@@ -8,6 +8,8 @@ import sys
 from collections.abc import Callable, Sequence
 from functools import lru_cache
 from typing import Final
+from uuid import UUID
+from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
 lazy from opentelemetry.context import Context, attach
@@ -22,6 +24,9 @@ logger = SafeLogger("backwave.job")
 _SCHEMA_URL: Final = "https://opentelemetry.io/schemas/1.45.0"
 _TRACEPARENT_HEADER: Final = "traceparent"
 _QUEUE_ATTRIBUTE: Final = "messaging.destination.name"
+
+#: The open span of each shared call, by its leader's lease, for log lines outside its context.
+spans_of_calls: Final[WeakValueDictionary[UUID, Span]] = WeakValueDictionary()
 
 
 def get_tracer() -> Tracer | None:
@@ -133,6 +138,14 @@ def current_traceparent() -> str | None:
     carrier: dict[str, str] = {}
     tracecontext.TraceContextTextMapPropagator().inject(carrier)
     return carrier.get(_TRACEPARENT_HEADER)
+
+
+def find_traceparent_of_call(lease_id: UUID) -> str | None:
+    """Return the header of a shared call's span. In a job's own process, it is the current one."""
+    if (span := spans_of_calls.get(lease_id)) is None:
+        return current_traceparent()
+    with use_span(span):
+        return current_traceparent()
 
 
 def context_from_traceparent(traceparent: str | None) -> Context:

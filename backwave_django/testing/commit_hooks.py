@@ -18,6 +18,7 @@ from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.enqueue.commit_callbacks import Callback, OpenContext, bind_callback
 from backwave_django.jobs.runtime.context import JobContext, current, set_current_context
 from backwave_django.jobs.runtime.remembered_calls import current_remembered_call, is_in_atomic_step
+from backwave_django.jobs.runtime.testcases import is_only_in_testcase_transaction
 
 
 class _RunOnceCallback:
@@ -81,7 +82,7 @@ class OnCommitEmulator:
         self._connections = [
             connection
             for connection in connections.all()
-            if _is_only_in_testcase_transaction(connection)
+            if is_only_in_testcase_transaction(connection)
         ]
         for wrapper in self._connections:
             vars(wrapper)["on_commit"] = partial(_register_run_once_callback, wrapper.on_commit)
@@ -96,7 +97,7 @@ class OnCommitEmulator:
 
         Yield their exceptions, except for callbacks that were registered with ``robust=True``.
         """
-        for wrapper in filter(_is_only_in_testcase_transaction, self._connections):
+        for wrapper in filter(is_only_in_testcase_transaction, self._connections):
             # Django has removed those of savepoints that were rolled back. Callbacks may add more.
             while pending := [
                 entry for entry in wrapper.run_on_commit if _is_pending_callback(entry[1])
@@ -142,7 +143,7 @@ def forbid_locks_outside_atomic(wrapper: BaseDatabaseWrapper) -> Iterator[None]:
     for_update_sql = wrapper.ops.for_update_sql
 
     def checked_for_update_sql(*args: Any, **kwargs: Any) -> str:
-        if _is_only_in_testcase_transaction(wrapper):
+        if is_only_in_testcase_transaction(wrapper):
             raise TransactionManagementError(
                 "select_for_update cannot be used outside of a transaction, and a pump opens "
                 "none: put transaction.atomic() around it, or declare the job with atomic=True"
@@ -177,9 +178,3 @@ def _register_run_once_callback(
 
 def _is_pending_callback(callback: object) -> bool:
     return isinstance(callback, _RunOnceCallback) and not callback.has_run
-
-
-def _is_only_in_testcase_transaction(wrapper: BaseDatabaseWrapper) -> bool:
-    """Return whether the only open transactions are those of a ``TestCase``."""
-    blocks = wrapper.atomic_blocks
-    return bool(blocks) and all(getattr(block, "_from_testcase", False) for block in blocks)

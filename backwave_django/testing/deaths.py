@@ -38,12 +38,11 @@ class WorkerDeaths:
         """Return a release in place of a job's first success, and any other end as it is."""
         is_spared = not self.is_enabled or job.at_most_once or job.wire_name in _SPARED_TYPES
         job_ids = {each.job_id for each in job.jobs}
-        if is_spared or job_ids <= self._victims or not isinstance(ended, e.AttemptSucceeded):
+        release = _replace_success(job, ended)
+        if is_spared or job_ids <= self._victims or release is None:
             return ended
         self._victims |= job_ids
-        return e.AttemptReleased(
-            lease_id=job.lease_id, started_at=ended.started_at, ran=True, log=ended.log
-        )
+        return release
 
     def annotate_errors(self, job: LeasedJob, errors: Iterable[BaseException]) -> None:
         """Add a note to an attempt's errors if the job's first success was lost."""
@@ -77,3 +76,15 @@ class DyingAtomicRunner(AtomicRunner, frozen=True, kw_only=True):
 
         attempt = run_and_die if self.deaths.is_enabled else body
         return AtomicRunner.run(self, assignment, attempt, failed=failed)
+
+
+def _replace_success(job: LeasedJob, ended: e.AttemptEnded) -> e.AttemptReleased | None:
+    """Return a release for an attempt that has succeeded, or has reported any item as done."""
+    if not isinstance(ended, e.EVENTS_WITH_ITEMS):
+        return None
+    has_done_items = ended.items is not None and ended.items.has_progressed
+    if not (has_done_items or isinstance(ended, e.AttemptSucceeded)):
+        return None
+    return e.AttemptReleased(
+        lease_id=job.lease_id, started_at=ended.started_at, ran=True, log=ended.log
+    )

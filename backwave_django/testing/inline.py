@@ -50,6 +50,7 @@ from backwave_django.pumps.attempts.setup import load_middleware
 from backwave_django.pumps.integrations.celery import keep_frames_of_celery_tasks
 from backwave_django.pumps.integrations.sentry import SentryTracker
 from backwave_django.pumps.reporting.attempt_log import AttemptEnd, AttemptLogger
+from backwave_django.pumps.reporting.postponements import PostponementWatcher
 from backwave_django.pumps.reporting.progress import ProgressBuffer
 from backwave_django.pumps.retries import decide_retry
 from backwave_django.testing.commit_hooks import (
@@ -187,6 +188,7 @@ class InlineAttemptRunner:
             ),
             middleware=load_middleware(get_config().middleware),
             attempt_logger=self._errors,
+            observers_of_calls=[PostponementWatcher()],
             error_tracker=SentryTracker(),
             new_sync_calls=self._thread.new_sync_calls,
             spender=self._spender,
@@ -264,7 +266,7 @@ class InlineAttemptRunner:
             raised.append(error)
             # In a worker, the job function would have raised this, unless an atomic step logs it.
             if isinstance(ended, e.AttemptSucceeded) and not is_from_atomic_step:
-                ended = self._build_failure_event(job, error)
+                ended = assignment.add_call_report(self._build_failure_event(job, error))
         # Store what the attempt has spent from its rates, now that no savepoint can undo it.
         self._spender.flush()
         self.deaths.annotate_errors(job, raised[earlier_errors:])

@@ -5,6 +5,7 @@ import csv
 import io
 import logging
 from datetime import timedelta
+from itertools import batched
 
 from django.core.mail import EmailMessage
 from django.template.loader import render_to_string
@@ -125,12 +126,20 @@ def ship(line_id: int, ctx: backwave.JobContext = backwave.context()) -> str:
 
 @backwave.job("shop.index_lines", batch=backwave.Batch(200, wait=1), owner=backwave.NOBODY)
 def index_lines(line_ids: list[int], ctx: backwave.JobContext = backwave.context()) -> None:
-    """Send the lines of many orders to the search service in one request."""
-    lines = OrderLine.objects.filter(pk__in=line_ids).select_related("product")
+    """Send the lines of many orders to the search service, in as few requests as it allows."""
     logger.info("indexing %d order lines", len(line_ids))
-    rejected = search.bulk_index({line.pk: (line.product.name, line.quantity) for line in lines})
-    for line_id, reason in rejected.items():
-        ctx.fail(line_id, backwave.GiveUp(reason))
+    for some in batched(line_ids, search.MAX_DOCUMENTS, strict=False):
+        lines = OrderLine.objects.filter(pk__in=some).select_related("product")
+        documents = {line.pk: (line.product.name, line.quantity) for line in lines}
+        try:
+            rejected = search.bulk_index(documents)
+        except search.TooManyRequests as error:
+            raise backwave.RetryAfter(error.retry_after) from error
+        for line_id in some:
+            if line_id in rejected:
+                ctx.fail(line_id, backwave.GiveUp(rejected[line_id]))
+            else:
+                ctx.done(line_id)
 
 
 @backwave.job(

@@ -13,6 +13,7 @@ from django.template.defaultfilters import pluralize
 from backwave_django import JobHandle
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState
 from backwave_django.models import Job, Outcome
+from testproject.shop import search
 from testproject.shop.models import Invoice, Order
 
 #: The job types that each order sets off. The jobs of the demo's scenes can wait for days.
@@ -88,13 +89,16 @@ def effects() -> list[str]:
     mails = settings.MAIL_DIR.glob("*.log")
     sent = sum(path.read_text(encoding="utf-8").count("\nMessage-ID: ") for path in mails)
     charged = Order.objects.filter(payment__isnull=False).count()
-    indexed = Outcome.objects.filter(job__wire_name="shop.index_lines", kind="succeeded")
-    calls = {leader or job for leader, job in indexed.values_list("leader", "job_id")}
+    requests = search.read_requests()
+    indexed = [line_id for line_ids in requests for line_id in line_ids or ()]
+    lines = len(set(indexed))
+    refused = requests.count(None)
     return [
         f"charged   {charged:,} of {Order.objects.count():,} orders",
         f"mails     {sent:,} in {settings.MAIL_DIR}",
         f"invoices  {Invoice.objects.count():,} in {settings.INVOICE_DIR}",
-        f"search    {indexed.count():,} order lines in {len(calls):,} call{pluralize(calls)}",
+        f"search    {lines:,} order lines in {len(requests):,} request{pluralize(requests)}",
+        f"          {refused:,} met HTTP 429, {len(indexed) - lines:,} lines came twice",
     ]
 
 

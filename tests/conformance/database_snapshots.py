@@ -47,6 +47,7 @@ _JOB_COLUMNS = (
     "about",
     "owner",
     "exemption",
+    "item_record",
 )
 _LEASE_COLUMNS = (
     *("queue", "limit_key", "pump_id", "run", "acquired_at", "expires_at", "retry"),

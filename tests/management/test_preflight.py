@@ -126,3 +126,13 @@ def test_renamed_queue_does_not_lose_its_retention_silently(settings, group, day
     settings.BACKWAVE = {"GROUPS": {"default": group}}
     (*warnings, _verdict), code = preflight()
     assert (["'ledger'" in line for line in warnings], code) == ([True] * is_warned, 0)
+
+
+def test_job_from_before_its_parameter_became_a_batch_is_named():
+    @backwave.job("preflight.index", batch=backwave.Batch(9))
+    def index(ids: list[int]) -> None:
+        """A body that never runs here."""
+
+    stored(wire_name="preflight.index", payload='{"args": [7], "kwargs": {}}', payload_version=1)
+    lines, code = preflight()
+    assert (code, "ids must be a list" in lines[0]) == (1, True)

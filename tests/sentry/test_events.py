@@ -317,3 +317,19 @@ def test_timeout_of_a_job_with_several_tasks_has_one_stack(init_sentry, inbox):
     frames = event["exception"]["values"][0]["stacktrace"]["frames"]
     assert [each["function"] for each in frames] == ["fetch_all"]
     assert ", in fetch\n" in event["extra"]["traceback"]
+
+
+def test_failed_item_is_reported_as_its_own_job(init_sentry, inbox):
+    @backwave.job("sentry.index", batch=backwave.Batch(9))
+    def index(ids: list[int], ctx=backwave.context()) -> None:
+        ctx.fail(ids[1], backwave.GiveUp("rejected"))
+
+    init_sentry(
+        **{"send_default_pii": True} if IS_VERSION_2 else {"data_collection": {"queues": True}}
+    )
+    _first, second = index.enqueue_many([([111_111_111],), ([222_222_222],)])
+    run_jobs()
+    (event,) = inbox.events
+    assert event["tags"]["job_id"] == str(second.id)
+    arguments = json.dumps([event.get("extra"), event.get("contexts")])
+    assert ("111111111" in arguments, "222222222" in arguments) == (False, True)

@@ -25,6 +25,7 @@ from backwave_django.admin.base.visibility import filter_visible_jobs
 from backwave_django.admin.display import cells
 from backwave_django.admin.display.links import link_ids, link_to_subject
 from backwave_django.admin.display.timeline import draw_attempts_timeline
+from backwave_django.admin.jobs.items import build_items_section
 from backwave_django.admin.jobs.selection import JobSelection
 from backwave_django.conf import get_config
 from backwave_django.core.celery_names import readable_job_name
@@ -172,6 +173,9 @@ class JobPageBuilder:
             "first_in_line_reason": line_reason,
             "limits": detail.limits if has_perm(self._request, "view_limit") else (),
             "steps": list(self._build_step_rows(clock)),
+            "items": build_items_section(
+                job, self._secrets, may_see_sensitive=self._may_see_sensitive
+            ),
             "facts": tuple(self._job_summary_fields(job, clock)),
             "lease_facts": tuple(self._lease_summary_fields(clock)),
             "progress": progress,
@@ -383,11 +387,16 @@ class JobPageBuilder:
 
     def _link_to_call(self, call: SharedCall, *, is_running: bool = False) -> object:
         """Link to the other jobs of a batch call, and to its leader, the job that has the log."""
-        text = ngettext("Ran with %(count)d other", "Ran with %(count)d others", call.others)
-        if is_running:
+        if call.others is None:
+            text = _("Ran with other jobs")
+        elif is_running:
             text = ngettext("Runs with %(count)d other", "Runs with %(count)d others", call.others)
+        else:
+            text = ngettext("Ran with %(count)d other", "Ran with %(count)d others", call.others)
         url = f"{self._admin.url('changelist')}?{urlencode({'call': call.name})}"
         link = format_html('<a href="{}">{}</a>', url, text % {"count": call.others})
+        if call.leader is None:
+            return format_html("{} · {}", link, _("The log of the call has been deleted"))
         if call.leader == self._detail.job.pk:
             return link
         log_url = (

@@ -102,6 +102,10 @@ def _cohort_of(job: LeasedJob) -> Cohort:
     return Cohort(job.batch_key, job.queue, job.priority, job.spent, job.lost, job.limit_key)
 
 
+def _size_of(job: LeasedJob) -> int:
+    return len(job.payload.encode())
+
+
 def _merge(
     jobs: Iterable[LeasedJob], sizes: Mapping[str, int]
 ) -> tuple[list[OpenCall], list[OpenCall]]:
@@ -124,10 +128,10 @@ def _merge(
             calls.append(OpenCall(job, [], 0, 0))
             continue
         call = newest.get(_cohort_of(job))
-        if call and call.try_make_room(items=items, size=len(job.payload)):
+        if call and call.try_make_room(items=items, size=_size_of(job)):
             call.followers.append(job)
             continue
-        call = OpenCall(job, [], size - items, MAX_CALL_BYTES - len(job.payload))
+        call = OpenCall(job, [], size - items, MAX_CALL_BYTES - _size_of(job))
         calls.append(call)
         newest[call.cohort] = call
     return calls, list(newest.values())

@@ -1,9 +1,9 @@
-"""How the end of a shared call becomes an outcome for each of its jobs.
+"""How the end of a call becomes an outcome for each of its jobs; see ``lifecycle.batches``.
 
-``lifecycle.batches`` explains calls, and the keys by which jobs share them.
-
-The driver first decides the outcome that the leader would get if it had run alone. Most kinds then
-simply apply to every job. A failure does not, because it may be the fault of a single item:
+The driver first decides the outcome that the leader would get if it had run alone. That applies to
+the jobs with items about which the function has reported nothing; ``item_outcomes`` adds the rest.
+Most kinds simply apply to each of those jobs. The failure of a shared call does not, because it may
+be the fault of a single item:
 
 1. One of the jobs, chosen at random, runs alone. It is the *probe*.
 2. The others are due at once, in calls of half the size, and use no attempt.
@@ -11,15 +11,16 @@ simply apply to every job. A failure does not, because it may be the fault of a 
    *outage*. The others then use an attempt, and retry together at full size.
 4. If the failure of a shared call would leave a job no retry, that job runs alone instead.
 
-So no job is dead-lettered for a call that it has shared. Probes tell a bad item from an outage, in
-which halving would only multiply the calls.
+So no job is dead-lettered for an error that a shared call has raised. Probes tell a bad item from
+an outage, in which halving would only multiply the calls.
 
-A call is passed around as its leader's ``LeasedJob``. Only the leader stores its evidence: the log
-and the traceback.
+A call is passed around as its leader's ``LeasedJob``. Only the leader's outcome stores the call's
+log. What a shared call raises may quote any of its items, so the traceback goes into that log,
+which only operators read. If the jobs have no owner in common, so does the message.
 """
 
 from collections import OrderedDict
-from collections.abc import Mapping
+from collections.abc import Sequence
 from datetime import datetime, timedelta
 from typing import Final
 from uuid import UUID
@@ -28,7 +29,8 @@ from zlib import crc32
 from msgspec import Struct, field
 
 from backwave_django.core.driver import events as e
-from backwave_django.core.driver.verdicts import decide_outcome, outcome_for_release
+from backwave_django.core.driver.item_outcomes import combine_fates, decide_alone
+from backwave_django.core.driver.verdicts import outcome_for_release
 from backwave_django.core.lifecycle.batches import BatchKey, with_max_items
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import Failure, Outcome, OutcomeKind
@@ -41,6 +43,8 @@ _FAILURES_ALONE_IN_OUTAGE: Final = 3
 _MAX_REMEMBERED_KEYS: Final = 10_000
 #: A probe goes before the other jobs of its call, whose fate may depend on its result.
 _HEAD_START: Final = timedelta(microseconds=1)
+_HIDDEN_MESSAGE: Final = "a call that this job shared with others has failed: see the call's log"
+_EVENTS_WITH_EXCEPTION: Final = (e.AttemptFailed, e.AttemptOutputRefused, e.AttemptReleased)
 _CANCELLED_ITSELF: Final = Failure("backwave_django.Cancelled", "the shared call raised Cancelled")
 _LEASE_ID_INDEX: Final = Outcome._fields.index("lease_id")
 _JOB_ID_INDEX: Final = Outcome._fields.index("job_id")
@@ -79,29 +83,80 @@ class CallJudge:
         self._streaks: OrderedDict[str, _Streak] = OrderedDict()
 
     def decide(
-        self, call: LeasedJob, outcome: Outcome, event: e.AttemptEnded | None
+        self,
+        call: LeasedJob,
+        outcome: Outcome,
+        event: e.AttemptEnded | None,
+        *,
+        report: e.CallReport | None = None,
     ) -> list[Outcome]:
         """Return the outcomes of a call's jobs, given the ``outcome`` of its leader by itself.
 
-        ``event`` is how the function ended, if that has decided the outcome.
+        ``event`` is how the function ended, if that has decided the outcome. ``report`` is what the
+        function has said about its items, which also counts after a timeout.
         """
-        if outcome.kind is OutcomeKind.SUCCEEDED:
+        if outcome.kind is OutcomeKind.SUCCEEDED or (report and report.has_progressed):
             self.record_success(call)
-        # A function that asks for a later retry blames no item, so its call is not narrowed down.
-        if isinstance(event, e.AttemptFailed) and event.is_retry_request:
-            outcomes = _retry_together(call.jobs, outcome) if call.followers else [outcome]
-        elif not _is_failure(outcome):
-            outcomes = _apply_own_ends(call, repeat_for_each_job(call, outcome), event)
-        elif call.followers:
-            outcomes = self._narrow_down(call, outcome)
+        shown = outcome
+        if call.followers and isinstance(event, _EVENTS_WITH_EXCEPTION) and event.failure:
+            shown = _hide_error(call, outcome)
+        if report is None:
+            outcomes = self._share_outcome(call, call.jobs, shown, event)
         else:
-            outcomes = [self._record_failure_alone(call, outcome)]
+            outcomes = self._decide_by_items(call, report, shown, event)
         # Reset the call size of dead-lettered jobs, so that they join full calls if requeued.
         for index, each in enumerate(outcomes):
             if each.state is JobState.DEAD_LETTERED:
                 outcomes[index] = each._replace(batch_key=_key_for(call, max_items=None))
+        if isinstance(event, e.AttemptCrashed):
+            # A crash leaves only a stack, which quotes no items, and its log is added later.
+            outcomes[0] = outcomes[0]._replace(failure=outcome.failure)
         outcomes[0] = _add_evidence_of_call(outcomes[0], call, outcome)
         return outcomes
+
+    def _decide_by_items(
+        self, call: LeasedJob, report: e.CallReport, outcome: Outcome, event: e.AttemptEnded | None
+    ) -> list[Outcome]:
+        """Return the outcomes of a call whose function has reported on some of its items."""
+        reports = {each.lease_id: each for each in report.jobs}
+        sharing = tuple(
+            job
+            for job in call.jobs
+            if job.lease_id not in reports or reports[job.lease_id].unreported
+        )
+        shares = self._share_outcome(call, sharing, outcome, event) if sharing else []
+        outcomes = {each.lease_id: each for each in shares}
+        now = max(outcome.finished_at, report.finished_at)
+        leader = call.job_id if call.followers else None
+        for job in call.jobs:
+            if (of_job := reports.get(job.lease_id)) is None:
+                continue
+            ends = [report.errors[each.error] for each in of_job.failed]
+            own = [decide_alone(job, end, call=call, now=now) for end in ends]
+            shared = outcomes.get(job.lease_id)
+            combined = combine_fates(job, of_job, own=own, shared=shared, of_call=outcome)
+            # The jobs of a call are found by their leader and their start.
+            outcomes[job.lease_id] = combined._replace(leader=leader, started_at=outcome.started_at)
+        return [outcomes[job.lease_id] for job in call.jobs]
+
+    def _share_outcome(
+        self,
+        call: LeasedJob,
+        jobs: tuple[LeasedJob, ...],
+        outcome: Outcome,
+        event: e.AttemptEnded | None,
+    ) -> list[Outcome]:
+        """Return what the call's ``outcome`` means for each of ``jobs``, in their order."""
+        # A function that asks for a later retry blames no item, so its call is not narrowed down.
+        if isinstance(event, e.AttemptFailed) and event.is_retry_request:
+            return _retry_together(jobs, outcome) if call.followers else [outcome]
+        if isinstance(event, e.AttemptReleased) and event.own_ends:
+            return _apply_own_ends(call, _repeat(call, jobs, outcome), event.own_ends)
+        if not _is_failure(outcome):
+            return _repeat(call, jobs, outcome)
+        if call.followers:
+            return self._narrow_down(call, jobs, outcome)
+        return [self._record_failure_alone(call, outcome)]
 
     def record_success(self, call: LeasedJob) -> None:
         """Note that a call has returned, which ends any outage of its key."""
@@ -119,38 +174,45 @@ class CallJudge:
         # In an outage, the job is probably not at fault, so it returns to calls of full size.
         return streak.align_retry(outcome)._replace(batch_key=_key_for(job, max_items=None))
 
-    def _narrow_down(self, call: LeasedJob, outcome: Outcome) -> list[Outcome]:
-        """Return the outcomes of a shared call that has failed, by the rules at the top."""
-        others = list(call.jobs)
+    def _narrow_down(
+        self, call: LeasedJob, jobs: tuple[LeasedJob, ...], outcome: Outcome
+    ) -> list[Outcome]:
+        """Return the outcomes of ``jobs`` after a shared call's failure, by the rules above."""
+        others = list(jobs)
         # The lease's ID stands in for a random number, because the driver must be deterministic.
         index = crc32(call.lease_id.bytes) % len(others)
-        probe = others.pop(index)._replace(due_at=call.due_at - _HEAD_START)
+        probe = others.pop(index)._replace(due_at=jobs[0].due_at - _HEAD_START)
         streak = self._streaks.get(_digest_of(call))
         if streak and streak.is_outage:
             outcomes = _retry_together(tuple(others), streak.align_retry(outcome), is_outage=True)
         else:
             half = (sum(job.batch_items or 1 for job in others) + 1) // 2  # Rounded up.
             outcomes = [_give_back(job, outcome, max_items=half) for job in others]
-        # The outcomes keep the order of the jobs, so the first one is the leader's.
         outcomes.insert(index, _give_back(probe, outcome, max_items=1))
         return outcomes
 
 
 def repeat_for_each_job(call: LeasedJob, outcome: Outcome) -> list[Outcome]:
     """Return the leader's ``outcome`` for each job of its call. Only the leader has the log."""
+    first, *others = _repeat(call, call.jobs, outcome)
+    return [_add_evidence_of_call(first, call, outcome), *others]
+
+
+def _repeat(call: LeasedJob, jobs: tuple[LeasedJob, ...], outcome: Outcome) -> list[Outcome]:
+    """Return a copy of the call's ``outcome`` for each of ``jobs``."""
     if not call.followers:
         return [outcome]
     # Most jobs of a batch pass through here, and ``_replace`` would take several times as long.
     fields = list(_without_evidence(outcome))
     keeps_due_times = outcome.due_at == call.due_at  # Each job keeps its own place in the queue.
     copies = []
-    for job in call.followers:
+    for job in jobs:
         fields[_LEASE_ID_INDEX] = job.lease_id
         fields[_JOB_ID_INDEX] = job.job_id
         if keeps_due_times:
             fields[_DUE_AT_INDEX] = job.due_at
         copies.append(Outcome._make(fields))
-    return [_add_evidence_of_call(outcome, call, outcome), *copies]
+    return copies
 
 
 def _is_failure(outcome: Outcome) -> bool:
@@ -159,31 +221,21 @@ def _is_failure(outcome: Outcome) -> bool:
 
 
 def _apply_own_ends(
-    call: LeasedJob, outcomes: list[Outcome], event: e.AttemptEnded | None
+    call: LeasedJob, outcomes: list[Outcome], own_ends: Sequence[e.OwnEnd]
 ) -> list[Outcome]:
-    """Replace the outcomes of the jobs that have ended differently from their call.
+    """Replace the outcomes of the jobs that have kept their call from being made.
 
-    Such a job was named by ``ctx.fail``, could not be decoded, or did not belong to the call.
+    Such a job could not be decoded, or did not belong to the call.
     """
-    if not isinstance(event, e.AttemptSucceeded | e.AttemptReleased) or not event.own_ends:
-        return outcomes
-    own_ends: Mapping[UUID, e.OwnEnd] = {end.lease_id: end for end in event.own_ends}
+    ends = {end.lease_id: end for end in own_ends}
     for index, job in enumerate(call.jobs):
-        if end := own_ends.get(job.lease_id):
-            outcomes[index] = _decide_own_outcome(job, end, call, now=outcomes[index].finished_at)
+        if (end := ends.get(job.lease_id)) is None:
+            continue
+        outcome = decide_alone(job, end, call=call, now=outcomes[index].finished_at)
+        if isinstance(end, e.AttemptReleased):  # It does not belong to this call, despite its key.
+            outcome = outcome._replace(batch_key=_key_for(job, max_items=1))
+        outcomes[index] = outcome._replace(leader=call.job_id)
     return outcomes
-
-
-def _decide_own_outcome(
-    job: LeasedJob, end: e.OwnEnd, call: LeasedJob, *, now: datetime
-) -> Outcome:
-    """Return the outcome that one job's own ``end`` would give it if it had run alone."""
-    # With the leader's ID, jobs that have failed together get the same jitter, and merge again.
-    outcome = decide_outcome(end, job=job._replace(job_id=call.job_id), signalled=None, now=now)
-    outcome = outcome._replace(job_id=job.job_id, leader=call.job_id if call.followers else None)
-    if isinstance(end, e.AttemptReleased):  # It does not belong to this call, despite its key.
-        return outcome._replace(batch_key=_key_for(job, max_items=1))
-    return outcome
 
 
 def _retry_together(
@@ -194,8 +246,6 @@ def _retry_together(
     A job that could not retry then, for lack of attempts or time, is given back to run alone.
     """
     shared = _without_evidence(outcome)
-    if is_outage:
-        shared = shared._replace(batch_key=_key_for(jobs[0], max_items=None))
     outcomes = []
     for job in jobs:
         plan = plan_retry(job, started_at=outcome.started_at, failed_at=outcome.finished_at)
@@ -203,7 +253,8 @@ def _retry_together(
         if outcome.due_at is None or plan.delay is None or (ends_at and ends_at < outcome.due_at):
             outcomes.append(_give_back(job, outcome, max_items=1))
         else:
-            own = shared._replace(lease_id=job.lease_id, job_id=job.job_id)
+            key = _key_for(job, max_items=None) if is_outage else None
+            own = shared._replace(lease_id=job.lease_id, job_id=job.job_id, batch_key=key)
             outcomes.append(own._replace(retrying_since=plan.since, retry_until=plan.until))
     return outcomes
 
@@ -236,14 +287,23 @@ def _without_evidence(outcome: Outcome) -> Outcome:
     return outcome._replace(failure=failure, log=None, holds=holds, leader=outcome.job_id)
 
 
+def _hide_error(call: LeasedJob, outcome: Outcome) -> Outcome:
+    """Return the outcome of a shared call that has raised, as the users of its jobs may see it."""
+    assert outcome.failure is not None, "the call has raised"
+    message = _HIDDEN_MESSAGE if call.owner is None else outcome.failure.message
+    return outcome._replace(failure=outcome.failure._replace(message=message, traceback=""))
+
+
 def _add_evidence_of_call(own: Outcome, call: LeasedJob, of_call: Outcome) -> Outcome:
     """Add to the leader's outcome what is stored once for the whole call."""
-    own = own._replace(log=of_call.log, holds=own.holds or of_call.holds)
-    if own.failure and of_call.failure:
-        own = own._replace(failure=own.failure._replace(traceback=of_call.failure.traceback))
+    log = of_call.log
+    traceback = of_call.failure.traceback if of_call.failure else ""
+    if traceback and own.failure != of_call.failure:
+        log = f"{log}\n{traceback}" if log else traceback
+    own = own._replace(log=log, holds=tuple(dict.fromkeys((*own.holds, *of_call.holds))))
     if not call.followers:
         return own
-    followers = own.followers or " ".join([job.job_id.hex for job in call.followers])
+    followers = " ".join([job.job_id.hex for job in call.followers])
     return own._replace(leader=call.job_id, followers=followers)
 
 

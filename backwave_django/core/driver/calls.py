@@ -12,9 +12,10 @@ from msgspec import Struct, field
 
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.call_outcomes import CallJudge
+from backwave_django.core.driver.commands import EndedCall
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.leases import LeaseRenewal, RenewalStatus
-from backwave_django.core.lifecycle.outcomes import Outcome
+from backwave_django.core.lifecycle.outcomes import Outcome, OutcomeKind
 
 
 class _Call(Struct):
@@ -24,6 +25,9 @@ class _Call(Struct):
     lease_ids: list[UUID]
     #: How the function ended, if that has decided the leader's outcome.
     event: e.AttemptEnded | None = None
+    #: What the function has reported about its items, and its log, even after a timeout.
+    report: e.CallReport | None = None
+    log: str | None = None
     #: Decided only once, because a failed report is repeated.
     outcomes: list[Outcome] | None = None
     #: The leases that a heartbeat has reported as lost.
@@ -76,6 +80,22 @@ class HeldCalls:
         if call := self._calls.get(event.lease_id):
             call.event = event
 
+    def record_report(self, event: e.AttemptEnded) -> None:
+        """Note what a function has reported about its items, whether or not its result counts."""
+        call = self._calls.get(event.lease_id)
+        if call and isinstance(event, e.EVENTS_WITH_ITEMS):
+            call.report = event.items
+            call.log = event.log
+
+    def list_ended(self, outcomes: Iterable[Outcome]) -> tuple[EndedCall, ...]:
+        """Return the calls that have run, and whose leaders have these unexpanded outcomes."""
+        return tuple(
+            EndedCall(call.leader, outcome, tuple(self.expand(outcome)))
+            for outcome in outcomes
+            if (call := self._calls.get(outcome.lease_id))
+            and (call.event is not None or outcome.kind is OutcomeKind.TIMED_OUT)
+        )
+
     def with_followers(self, lease_ids: Iterable[UUID]) -> tuple[UUID, ...]:
         """Return these leases, each followed by those of its followers."""
         if not self._calls:
@@ -110,7 +130,8 @@ class HeldCalls:
         if call is None:
             return [outcome]
         if call.outcomes is None:
-            call.outcomes = self._judge.decide(call.leader, outcome, call.event)
+            outcome = outcome._replace(log=outcome.log or call.log)
+            call.outcomes = self._judge.decide(call.leader, outcome, call.event, report=call.report)
         return call.outcomes
 
     def merge_renewals(self, renewals: Iterable[LeaseRenewal]) -> Iterator[LeaseRenewal]:
@@ -129,3 +150,19 @@ class HeldCalls:
             health = held[0].health if held else RenewalStatus.LOST
             yield LeaseRenewal(leader, health, all(each.cancel_requested for each in held))
         yield from by_lease.values()
+
+
+def list_counted_jobs(call: EndedCall) -> list[tuple[LeasedJob, OutcomeKind]]:
+    """Return the attempts that metrics count for a call, each as a job and how it has ended.
+
+    Each job counts, unless it was only released. If the call's end has led to nothing but releases,
+    it counts once. Otherwise one bad item would look like hundreds of failures.
+    """
+    pairs = zip(call.leader.jobs, call.of_jobs, strict=True)
+    counted: list[tuple[LeasedJob, OutcomeKind]] = [
+        (job, each.kind) for job, each in pairs if each.kind is not OutcomeKind.RELEASED
+    ]
+    has_releases = len(counted) < len(call.of_jobs)
+    if has_releases and all(kind is not call.outcome.kind for _job, kind in counted):
+        counted.append((call.leader, call.outcome.kind))
+    return counted

@@ -41,6 +41,14 @@ class StartTrials(Struct, frozen=True, kw_only=True):
     request: TrialRequest
 
 
+class EndedCall(Struct, frozen=True):
+    """A call of a function with ``batch``, its own outcome, and those of its jobs, for metrics."""
+
+    leader: LeasedJob
+    outcome: Outcome
+    of_jobs: tuple[Outcome, ...]
+
+
 class Report(Struct, frozen=True, kw_only=True):
     """A command to record the outcomes whose leases still exist. ``ReportReturned`` answers it.
 
@@ -48,6 +56,7 @@ class Report(Struct, frozen=True, kw_only=True):
     """
 
     outcomes: tuple[Outcome, ...]
+    calls: tuple[EndedCall, ...] = ()
 
 
 class Release(Struct, frozen=True, kw_only=True):
@@ -57,6 +66,7 @@ class Release(Struct, frozen=True, kw_only=True):
     """
 
     outcomes: tuple[Outcome, ...]
+    calls: tuple[EndedCall, ...] = ()
 
 
 class Heartbeat(Struct, frozen=True, kw_only=True):

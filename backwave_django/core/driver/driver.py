@@ -267,6 +267,8 @@ class Driver:
                 self._trials.record_end(event.lease_id, now=self._now)
             if self._permits:
                 self._settle_permit(event)
+            if self._config.batch_sizes:
+                self._held.calls.record_report(event)
             if isinstance(event, e.AttemptReleased) and event.config is not None:
                 self._reconfigure(event.config)
             if isinstance(event, e.AttemptCommitted):
@@ -304,7 +306,7 @@ class Driver:
         self._contact.record_result(now=self._now)
         self._pacing.record_claim_result(result, limit=request.limit, now=self._now)
         self._permits.record_charges(result.charges)
-        if request.batch_sizes:
+        if self._config.batch_sizes:
             self._hold_calls(request, result)
         self._pacing.poll_by(self._claiming.record_housekeeping(result, now=self._now))
         has_no_slot = bool(result.jobs) and self._is_blocked_by_callbacks()
@@ -349,25 +351,16 @@ class Driver:
         return self._start_attempts(jobs, result.strict_rates, urgent=result.start_immediately)
 
     def _hold_calls(self, request: ClaimRequest, result: ClaimResult) -> None:
-        """Record a claim's batch calls, and delay the next poll if it could take no more."""
+        """Record a claim's calls. A job from before its type had ``batch`` is a call too."""
         for job in result.jobs:
-            if job.batch_key and job.wire_name in request.batch_sizes:
+            if job.wire_name in self._config.batch_sizes:
                 self._held.calls.add(job)
         # The search has charged some jobs under their rates before they became followers.
         leaders = {job.lease_id for job in result.jobs}
         for lease_id in result.charges:
             if lease_id not in leaders:
                 self._permits.refund(lease_id, now=self._now)
-        budget = self._claiming.follower_budget
-        budget.record_result(request, result, now=self._now)
-        rests_until = budget.find_end_of_rest(
-            held=self._held.calls.count_followers(),
-            sizes=request.batch_sizes,
-            interval=self._config.poll_interval,
-            now=self._now,
-        )
-        if rests_until is not None:
-            self._pacing.rest_until(rests_until)
+        self._claiming.follower_budget.record_result(request, result)
 
     def _release_jobs_of_closed_owners(self, jobs: tuple[LeasedJob, ...]) -> tuple[LeasedJob, ...]:
         """Give back the jobs whose owners are closed, and return the others.
@@ -692,10 +685,10 @@ class Driver:
         self._slots.release_running_attempts(now=self._now)
         refunds = self._permits.build_last_request(now=self._now)
         calls = self._held.calls
-        outcomes = tuple(
-            each for outcome in self._held.outcomes() for each in calls.expand(outcome)
-        )
-        commands = self._in_flight.issue((c.Release(outcomes=outcomes), *refunds))
+        unrecorded = self._held.outcomes()
+        outcomes = tuple(each for outcome in unrecorded for each in calls.expand(outcome))
+        release = c.Release(outcomes=outcomes, calls=calls.list_ended(unrecorded))
+        commands = self._in_flight.issue((release, *refunds))
         if left := calls.with_followers(self._held.left_to_expire):
             # Unless a heartbeat has recorded the shutdown, these jobs would count as lost.
             timeouts = tuple(each for each in timeouts if each.lease_id in left)
@@ -888,9 +881,12 @@ class Driver:
 
     def _build_report_command(self, *, flush: bool) -> tuple[c.Report, ...]:
         outcomes = self._held.oldest_outcomes(self._config.max_outcome_batch) if flush else ()
+        calls: tuple[c.EndedCall, ...] = ()
+        if self._config.batch_sizes:
+            calls = self._held.list_calls_among(outcomes)
         if self._busy_retry.should_retry_now(now=self._now):
             outcomes = (*outcomes, *self._held.busy.values())
-        return (c.Report(outcomes=outcomes),) if outcomes else ()
+        return (c.Report(outcomes=outcomes, calls=calls),) if outcomes else ()
 
     def _build_claim_commands(self, report: tuple[c.Report, ...]) -> tuple[c.Claim, ...]:
         # Outcomes in this report free their slots before the claim. Busy outcomes had no slot.

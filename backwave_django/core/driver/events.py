@@ -18,6 +18,7 @@ from backwave_django.core.contract import ClaimResult, ReportResult, SweepResult
 from backwave_django.core.driver.commands import Command
 from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.lifecycle.checkpoints import FailureCounts
+from backwave_django.core.lifecycle.items import ItemRecord
 from backwave_django.core.lifecycle.leases import HeartbeatResult
 from backwave_django.core.lifecycle.outcomes import Failure, NextCall, UnroutableReason
 from backwave_django.core.lifecycle.trials import TrialResult
@@ -68,16 +69,46 @@ class Claimed(Struct, frozen=True, kw_only=True):
     answer: ClaimResult
 
 
+class ItemsWithError(Struct, frozen=True):
+    """Some items of a job, and the position of their error in ``CallReport.errors``."""
+
+    indexes: tuple[int, ...]
+    error: int
+
+
+class JobReport(Struct, frozen=True):
+    """What a call has said about the items of one job.
+
+    ``record`` has all of the job's done items, and those that gave up in earlier calls. Each other
+    item has either ``failed`` in this call, or is ``unreported``.
+    """
+
+    lease_id: UUID
+    record: ItemRecord
+    failed: tuple[ItemsWithError, ...] = ()
+    unreported: tuple[int, ...] = ()
+
+
+class CallReport(Struct, frozen=True):
+    """What a function with ``batch`` has reported by ``ctx.done`` and ``ctx.fail``.
+
+    ``jobs`` leaves out the jobs about whose items nothing is known. ``errors`` has each distinct
+    error once, as the end of an attempt that has raised it. ``has_progressed`` says whether this
+    call has reported any item as done.
+    """
+
+    jobs: tuple[JobReport, ...]
+    errors: tuple[OwnEnd, ...]
+    has_progressed: bool
+    finished_at: datetime
+
+
 class _AttemptEnd(Struct, frozen=True, tag=True, tag_field="kind"):
     """The base of the events that end an attempt. A job's process sends them with their kinds."""
 
 
 class AttemptSucceeded(_AttemptEnd, frozen=True):
-    """An event that says a job function returned. ``output`` and ``tags`` are JSON strings.
-
-    If the function has served a batch, ``own_ends`` has an end for each job whose items have
-    failed. That may include the job of ``lease_id``.
-    """
+    """An event that says a job function returned. ``output`` and ``tags`` are JSON strings."""
 
     lease_id: UUID
     started_at: datetime
@@ -85,7 +116,7 @@ class AttemptSucceeded(_AttemptEnd, frozen=True):
     output: str | None = None
     tags: str | None = None
     log: str | None = None
-    own_ends: tuple[OwnEnd, ...] = ()
+    items: CallReport | None = None
 
 
 class UnsuccessfulAttemptEnd(_AttemptEnd, frozen=True, kw_only=True):
@@ -97,6 +128,7 @@ class UnsuccessfulAttemptEnd(_AttemptEnd, frozen=True, kw_only=True):
     tags: str | None = None
     output: str | None = None
     log: str | None = None
+    items: CallReport | None = None
 
 
 class AttemptFailed(UnsuccessfulAttemptEnd, frozen=True, kw_only=True):
@@ -168,6 +200,7 @@ class AttemptReleased(_AttemptEnd, frozen=True, kw_only=True):
     is_outage: bool = False
     tags: str | None = None
     log: str | None = None
+    items: CallReport | None = None
     #: A new configuration, if the worker has only just imported the job's type. The job was claimed
     #: without the options of its type, and has not begun.
     config: DriverConfig | None = None
@@ -372,6 +405,8 @@ ReportableAttemptEnd = (
 type OwnEnd = ReportableAttemptEnd
 #: For ``isinstance``, which would otherwise build a union for each attempt.
 SUCCESS_EVENTS: Final = (AttemptSucceeded, AttemptCommitted)
+#: The events of a function that has returned or raised, which may have a ``CallReport``.
+EVENTS_WITH_ITEMS: Final = (AttemptSucceeded, UnsuccessfulAttemptEnd, AttemptReleased)
 AttemptEnded = ReportableAttemptEnd | AttemptCommitted
 StoreResultEvent = (
     Claimed

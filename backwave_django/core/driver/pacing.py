@@ -126,11 +126,6 @@ class PollScheduler:
         """Bring the next poll forward to ``at``, if it is later."""
         self.poll_at = min(self.poll_at, at or self.poll_at)
 
-    def rest_until(self, at: datetime) -> None:
-        """Put off the next poll until ``at``, also for notifications, because it is expensive."""
-        self.poll_at = max(self.poll_at, at)
-        self._hints_throttled_until = max(self._hints_throttled_until, at)
-
     def record_poll(self, *, now: datetime, leaving: bool = False) -> None:
         """Record that a poll was sent.
 

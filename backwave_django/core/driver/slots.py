@@ -209,6 +209,12 @@ class HeldLeases:
             outcomes += self.calls.expand(outcome)
         return tuple(outcomes)
 
+    def list_calls_among(self, outcomes: Iterable[Outcome]) -> tuple[c.EndedCall, ...]:
+        """Return the calls whose outcomes are among these, which ``oldest_outcomes`` returned."""
+        # Only a call's leader is buffered, with the outcome of the call as a whole.
+        buffered = (self.buffered.get(each.lease_id) for each in outcomes)
+        return self.calls.list_ended(filter(None, buffered))
+
     def end_reported(self, rows: Iterable[ReportedOutcome]) -> None:
         """Forget the reported outcomes, except those whose rows were locked.
 
@@ -377,7 +383,7 @@ class Slots:
         if outcome.kind is OutcomeKind.CRASHED:
             self._suspect_tracker.note_crash(job.wire_name, now=now)
         self._held.buffered[event.lease_id] = outcome
-        if job.batch_key:
+        if self._config.batch_sizes:
             self._held.calls.record_end(event)
 
     def request_cancel(self, lease_id: UUID, reason: c.CancelReason) -> tuple[c.Command, ...]:

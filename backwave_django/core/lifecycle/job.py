@@ -172,6 +172,7 @@ class LeasedJob(NamedTuple):
     - ``is_exclusive`` means that the lease is also a lock; see ``core.lifecycle.exclusivity``.
     - ``progress`` is the last that an earlier attempt reported, from ``Progress.encode``.
     - ``is_owner_closed`` means that the job must not start; see ``core.lifecycle.owners``.
+    - ``item_record`` is an encoded ``ItemRecord``, if earlier calls have reported on its items.
     - ``followers`` are the other jobs of its batch, which the same call of the function serves.
     """
 
@@ -211,6 +212,7 @@ class LeasedJob(NamedTuple):
     is_owner_closed: bool = False
     batch_key: str | None = None
     batch_items: int | None = None
+    item_record: str | None = None
     followers: tuple[LeasedJob, ...] | None = None
 
     def __repr__(self) -> str:

@@ -18,6 +18,7 @@ from msgspec import Struct
 
 from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.core.limits.holds import HoldRequest
+lazy from backwave_django.core.lifecycle.items import ItemRecord
 
 
 class OutcomeKind(StrEnum):
@@ -187,11 +188,13 @@ class Outcome(NamedTuple):
     retry_until: datetime | None = None
     next_call: NextCall | None = None
     #: If one call has served a batch of jobs, the first of them. Only that job's outcome has the
-    #: log, the traceback, and the IDs of the other jobs (``followers``), as space-separated hex.
+    #: log, and the IDs of the other jobs (``followers``), as space-separated hex.
     leader: UUID | None = None
     followers: str | None = None
     #: Replaces the job's batch key, if its next batch must have another size.
     batch_key: str | None = None
+    #: Replaces the record of the job's items. A success clears that record.
+    item_record: ItemRecord | None = None
 
     def __repr__(self) -> str:
         return (
@@ -266,13 +269,18 @@ class ReportedOutcome(Struct, frozen=True):
 def strip_failure_details(outcomes: Sequence[Outcome], *, history: str) -> Sequence[Outcome]:
     """Return the outcomes without the failure details that ``HISTORY`` excludes.
 
-    ``"detail"`` keeps everything. Other values remove tracebacks, and ``"off"`` also removes error
-    messages.
+    ``"detail"`` keeps everything. Other values remove tracebacks and logs, and ``"off"`` also
+    removes error messages.
     """
     if history == "detail":
         return outcomes
-    blank_fields = {"traceback": "", **({"message": ""} if history == "off" else {})}
-    return [
-        outcome._replace(failure=outcome.failure and outcome.failure._replace(**blank_fields))
-        for outcome in outcomes
-    ]
+    return [_strip_details(outcome, keeps_messages=history != "off") for outcome in outcomes]
+
+
+def _strip_details(outcome: Outcome, *, keeps_messages: bool) -> Outcome:
+    failure, record = outcome.failure, outcome.item_record
+    if failure is not None:
+        failure = failure._replace(traceback="", message=failure.message if keeps_messages else "")
+    if record is not None and not keeps_messages:
+        record = record.without_messages()
+    return outcome._replace(failure=failure, item_record=record, log=None)

@@ -4,17 +4,22 @@
 """
 
 import inspect
-from typing import Any, Protocol, get_origin
+from collections.abc import AsyncIterable, AsyncIterator, Collection, Iterable, Iterator
+from enum import Enum
+from typing import Any, Protocol, Union, get_args, get_origin
 
 from backwave_django.core.errors import InvalidDeclaration
+from backwave_django.core.lifecycle.job import IfDuplicate
 from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.jobs.enqueue.batches import SINGLE_ATTEMPT_HINT, Batch, refuse_to_ignore_tenant
 from backwave_django.jobs.enqueue.limits import Limit, is_kept, limits_as_tuple
+from backwave_django.jobs.enqueue.options import UniquenessOptions
 from backwave_django.jobs.enqueue.shares import Share
 from backwave_django.jobs.payload.annotations import (
     get_function_parameters,
     is_annotated_as,
     read_annotation,
+    read_return_annotation,
 )
 from backwave_django.jobs.runtime.function import JobFunction
 lazy from backwave_django.jobs.runtime.tenant_entries import find_tenant_entries
@@ -35,6 +40,8 @@ class _Options(Protocol):
     def limit(self) -> Limit | tuple[Limit, ...] | None: ...
     @property
     def share(self) -> Share | None: ...
+    @property
+    def unique(self) -> UniquenessOptions | None: ...
 
 
 def check_batch(options: _Options, function: JobFunction, *, kind: str) -> None:
@@ -47,7 +54,13 @@ def check_batch(options: _Options, function: JobFunction, *, kind: str) -> None:
             f"{function.label}: batch does not work on {kind}: enqueue a @backwave.job with batch "
             "from it"
         )
-    if problem := _find_problem_of_options(options) or _find_problem_of_list(options, function):
+    problem = (
+        _find_problem_of_options(options)
+        or _find_problem_of_list(options, function)
+        or _find_problem_of_unique_key(options.unique, function)
+        or _find_problem_of_result(function)
+    )
+    if problem:
         raise InvalidDeclaration(f"{function.label}: {problem}")
     if options.batch and options.batch.ignore_carried:
         refuse_to_ignore_tenant(options.batch.ignore_carried, find_tenant_entries(None))
@@ -83,6 +96,42 @@ def _find_problem_of_list(options: _Options, function: JobFunction) -> str | Non
                 "jobs: pass the value as a parameter of its own"
             )
     return None
+
+
+def _find_problem_of_unique_key(
+    unique: UniquenessOptions | None, function: JobFunction
+) -> str | None:
+    # A line runs all of its jobs. Each other policy discards a job, and with it other items.
+    if unique is None or (unique.if_duplicate is IfDuplicate.WAIT and unique.debounce is None):
+        return None
+    name = function.parameters.ordered[0]
+    if callable(unique.key) and function.parameters.may_pass_to(unique.key, name):
+        return None
+    return (
+        f"the unique key does not depend on {name}, so the items of a duplicate would be lost: "
+        f'build the key from {name}, or pass if_duplicate="wait" without debounce'
+    )
+
+
+def _find_problem_of_result(function: JobFunction) -> str | None:
+    annotation = read_return_annotation(function.run_function)
+    members = get_args(annotation) if get_origin(annotation) is Union else (annotation,)
+    if not any(map(_has_several_values, members)):
+        return None
+    return (
+        "the jobs of a batch have no results, so nobody would read what the function returns: "
+        "annotate it with -> None, and report a failed item with ctx.fail(item, error)"
+    )
+
+
+def _has_several_values(annotation: object) -> bool:
+    """Return whether an annotation names a collection or an iterator."""
+    kind = get_origin(annotation) or annotation
+    if not inspect.isclass(kind) or issubclass(kind, str | bytes | Enum):
+        return False
+    return kind in {Iterable, AsyncIterable} or issubclass(
+        kind, Collection | Iterator | AsyncIterator
+    )
 
 
 def _may_be_list(parameter: inspect.Parameter) -> bool:

@@ -454,8 +454,22 @@ def resolve_stored_job(
         message += f" of {wire_name!r}"
         return UnrunnableJob(UnroutableReason.NEWER_VERSION, UndecodablePayload(message))
     try:
-        return job_type, job_type.decode(payload, version)
+        call = job_type.decode(payload, version)
+        if job_type.batch is not None:
+            _require_list(job_type, call, version=version)
     except UndecodablePayload as error:
         return UnrunnableJob(None, error)
     except WrongArguments as error:
         return UnrunnableJob(UnroutableReason.ARGUMENTS, error)
+    return job_type, call
+
+
+def _require_list(job_type: AnyJobType, call: Call, *, version: int) -> None:
+    """Raise ``WrongArguments`` unless the first argument of a job with ``batch`` is a list."""
+    name = job_type.parameters.ordered[0]
+    if type(call.args[0] if call.args else call.kwargs.get(name)) is not list:
+        raise WrongArguments(
+            job_type.wire_name,
+            f"{name} must be a list, because of batch: to convert the jobs that were enqueued "
+            f"before, declare an upcaster from version {version}",
+        )

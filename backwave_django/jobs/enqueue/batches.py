@@ -5,12 +5,12 @@ jobs that belong together; see ``core.lifecycle.batches``.
 """
 
 import json
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from functools import lru_cache
 from hashlib import blake2b
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -91,18 +91,42 @@ _decode_list: Final = msgspec.json.Decoder(list[msgspec.Raw]).decode
 def split_payload(payload: str, parameter: str) -> tuple[int | None, dict[str, bytes]]:
     """Return how many items a payload has, and its other arguments, which stay encoded.
 
-    The items are the first positional argument, or else the keyword argument ``parameter``. If that
-    is not a list, the count is ``None``. Other positional arguments are named by their positions,
-    starting with ``"2"``.
+    If its items are not a list, the count is ``None``. Other positional arguments are named by
+    their positions, starting with ``"2"``.
     """
     try:
         call = _decode_call(payload)
-        items = call.args.pop(0) if call.args else call.kwargs.pop(parameter, b"")
-        count = len(_decode_list(items))
+        count = len(_decode_list(_pop_items(call, parameter)))
     except msgspec.DecodeError:
         return None, {}
     others = {name: bytes(value) for name, value in sorted(call.kwargs.items())}
     return count, others | {str(index): bytes(value) for index, value in enumerate(call.args, 2)}
+
+
+def _pop_items(call: _StoredCall, parameter: str) -> bytes:
+    """Take out the first positional argument, or else the keyword argument ``parameter``."""
+    return bytes(call.args.pop(0) if call.args else call.kwargs.pop(parameter, b""))
+
+
+def digest_stored_items(payload: str, parameter: str) -> str:
+    """Return the digest of the list in a payload that can be decoded."""
+    return digest_list(_pop_items(_decode_call(payload), parameter))
+
+
+def digest_list(encoded: bytes) -> str:
+    """Return the digest by which an ``ItemRecord`` knows its list."""
+    return blake2b(encoded, digest_size=12).hexdigest()
+
+
+def convert_tuple_of_items(
+    args: tuple[Any, ...], kwargs: Mapping[str, Any], *, parameter: str
+) -> tuple[tuple[Any, ...], Mapping[str, Any]]:
+    """Return the arguments with a list in place of a tuple, as from ``itertools.batched``."""
+    if args and type(args[0]) is tuple:
+        return (list(args[0]), *args[1:]), kwargs
+    if not args and type(kwargs.get(parameter)) is tuple:
+        return args, {**kwargs, parameter: list(kwargs[parameter])}
+    return args, kwargs
 
 
 def read_context_tags(tags: str) -> dict[str, object]:
@@ -150,7 +174,8 @@ def add_batch_key(job: NewJob, *, parameter: str) -> NewJob:
 
 def _with_key(job: NewJob, *, wait: timedelta, count: int, others: dict[str, bytes]) -> NewJob:
     """Return the job with its ``BatchKey``. ``others`` are its arguments apart from the items."""
-    # The queue and the priority are left out, because operators can move jobs.
+    # The queue and the priority are left out, because operators can move jobs. A test lists the
+    # other fields that may differ within a call.
     merge_key = (
         (job.wire_name, to_job_type_version(job.payload_version), others),
         (read_context_tags(job.tags), job.owner, job.exemption, job.limit_key, job.share),

@@ -29,7 +29,7 @@ from backwave_django.jobs.enqueue.about import (
     format_about_subject,
     unwrap_enum_member,
 )
-from backwave_django.jobs.enqueue.batches import Batch, prepare_for_batch
+from backwave_django.jobs.enqueue.batches import Batch, convert_tuple_of_items, prepare_for_batch
 from backwave_django.jobs.enqueue.limits import Limit, compute_limit_key
 from backwave_django.jobs.enqueue.options import (
     NO_OPTIONS,
@@ -292,8 +292,11 @@ class BoundOptions[**P, R]:
         A ``delay`` counts from ``now``, the database's clock, because this machine's may be wrong.
         Without ``include_carried_values``, the job takes nothing from the code around the call.
         """
-        job = self._build_job(args, kwargs, now=now, include_carried_values=include_carried_values)
         job_type = self._target
+        if job_type.batch is not None:
+            first = job_type.parameters.ordered[0]
+            args, kwargs = convert_tuple_of_items(args, kwargs, parameter=first)
+        job = self._build_job(args, kwargs, now=now, include_carried_values=include_carried_values)
         options = self._options
         if options.owner is not None or job_type.owner is not None or current_owner() is not None:
             even_if_closed = options.even_if_closed

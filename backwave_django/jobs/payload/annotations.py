@@ -111,6 +111,21 @@ def read_annotation(parameter: inspect.Parameter) -> Any:
     return annotation
 
 
+def read_return_annotation(function: Callable[..., Any]) -> Any:
+    """Return a function's return type, or ``None`` if only type checkers can resolve it.
+
+    The annotations of its parameters are not evaluated, so their lazy imports stay unloaded.
+    """
+    stand_in = _build_stand_in(function, follow_wrapped=True)
+    annotation = inspect.signature(stand_in, annotation_format=Format.FORWARDREF).return_annotation
+    if isinstance(annotation, _Unevaluated):
+        annotation = annotation.text
+    try:
+        return _resolve(annotation, _get_globals(function), include_extras=False)
+    except Exception:  # An annotation can be any expression.
+        return None
+
+
 def resolve_parameter(parameter: inspect.Parameter, function: Callable[..., Any]) -> Any:
     """Return the type of a parameter of ``function``. Raises whatever its annotation raises."""
     return _resolve(read_annotation(parameter), _get_globals(function), include_extras=False)

@@ -1,21 +1,16 @@
-"""The ``ctx`` of a function with ``batch``, of which one call serves several jobs.
-
-The function gets the items of all these jobs in one list. ``ctx.fail`` traces an item back to its
-jobs. A job's *position* is its index in ``leased.jobs``.
-"""
+"""The ``ctx`` of a function with ``batch``."""
 
 import json
-from collections.abc import Callable, Hashable, Mapping, Sequence
+from collections.abc import Mapping
 from datetime import datetime
 from functools import cached_property
-from itertools import chain
-from reprlib import repr as abbreviate
-from typing import Any, Never
+from typing import Never
 from uuid import UUID
 
 from backwave_django.core.errors import UsageError
 from backwave_django.core.signals import Cancelled, Suspended
 from backwave_django.core.strings import dict_or_empty
+from backwave_django.jobs.runtime.batch_items import CallItems
 from backwave_django.jobs.runtime.context import JobContext
 from backwave_django.jobs.tags import TagValue
 
@@ -26,62 +21,32 @@ class BatchContext(JobContext):
     It does so even if the call has only one job, so that any test finds the mistake.
     """
 
-    def begin_call(
-        self,
-        lists: Sequence[list[Any]],
-        *,
-        decode_lists: Callable[[], Sequence[list[Any]]],
-        is_atomic: bool,
-    ) -> None:
-        """Note the items of each job, in the order of ``leased.jobs``.
-
-        ``decode_lists`` returns new copies of these lists, as they were enqueued.
-        """
-        self._lists = lists
-        self._decode_lists = decode_lists
+    def begin_call(self, items: CallItems, *, is_atomic: bool) -> None:
+        """Note where ``done`` and ``fail`` report to."""
+        self._items = items
         self._is_atomic = is_atomic
-        #: The errors from ``fail``, by the positions of their jobs.
-        self.errors: dict[int, BaseException] = {}
+
+    def done(self, *items: object) -> None:
+        """See ``JobContext.done``."""
+        self._refuse_if_atomic("ctx.done()", "remove the call")
+        self._items.mark_done(items)
 
     def fail(self, item: object, error: object) -> None:
         """See ``JobContext.fail``."""
-        if self._is_atomic:
-            raise UsageError(
-                "ctx.fail() does not work with atomic=True, where all jobs of a call commit "
-                "together: raise the error instead"
-            )
+        self._refuse_if_atomic("ctx.fail()", "raise the error instead")
         if not isinstance(error, BaseException) or isinstance(error, Cancelled | Suspended):
             raise UsageError(
                 f"ctx.fail() needs an exception, not {type(error).__name__}: pass one such as "
                 "backwave.GiveUp(reason)"
             )
-        positions = self._find_jobs_with(item)
-        if not positions:
+        self._items.mark_failed(item, error)
+
+    def _refuse_if_atomic(self, what: str, cure: str) -> None:
+        if self._is_atomic:
             raise UsageError(
-                f"ctx.fail() got {abbreviate(item)}, which is not in this call: pass an item as "
-                f"it was enqueued, such as {abbreviate(next(filter(None, self._lists), [None])[0])}"
+                f"{what} does not work with atomic=True, where all jobs of a call commit "
+                f"together: {cure}"
             )
-        for position in positions:
-            self.errors.setdefault(position, error)
-
-    def _find_jobs_with(self, item: Any) -> list[int]:
-        """Return the positions of the jobs that have enqueued an item equal to ``item``."""
-        lists = self._lists
-        if not isinstance(item, Hashable):
-            # The function may have changed its items, and so made different ones equal.
-            lists, originals = self._originals
-            item = originals.get(id(item), item)
-        return [position for position, items in enumerate(lists) if item in items]
-
-    @cached_property
-    def _originals(self) -> tuple[Sequence[list[Any]], dict[int, object]]:
-        """The lists as they were enqueued, and a mapping to their items.
-
-        The mapping's keys are the ``id`` of each item that the function was given.
-        """
-        lists = self._decode_lists()
-        pairs = zip(chain(*self._lists), chain(*lists), strict=True)
-        return lists, {id(given): original for given, original in pairs}
 
     @property
     def job_id(self) -> Never:

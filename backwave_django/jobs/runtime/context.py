@@ -344,13 +344,28 @@ class JobContext:
         """``spend`` for async job functions."""
         await sync_to_async(self.spend)(limit, amount)
 
-    def fail(self, item: object, error: BaseException) -> None:  # noqa: ARG002 - See ``BatchContext``.
-        """With ``batch``, fail the jobs that have given an item equal to ``item``.
+    def done(self, *items: object) -> None:  # noqa: ARG002 - See ``BatchContext``.
+        """With ``batch``, report that these items need not run again, whatever comes next.
 
-        Once the function has returned, each of them ends as if it had raised ``error`` alone, which
-        may be ``GiveUp``, ``RetryAfter`` or ``Snooze``. The other jobs succeed. If several items of
-        one job fail, the first error counts. If you call the function directly, this raises
-        ``error`` at once.
+        The report holds if the function then raises, snoozes, times out or is stopped by a deploy,
+        but not if its process is killed. Inside a transaction that the function has opened, it
+        counts only once that commits. Each call counts one more of several equal items as done,
+        even if they have failed before. If you call the function directly, this does nothing.
+
+        Raises ``UsageError`` for an item that is not in the call, and in an atomic job.
+        """
+        if self._is_stored:
+            raise UsageError(
+                "ctx.done() needs a job type with batch: to save progress, use ctx.chunks()"
+            )
+
+    def fail(self, item: object, error: BaseException) -> None:  # noqa: ARG002 - See ``BatchContext``.
+        """With ``batch``, fail all items that equal ``item`` and are not done.
+
+        Once the function has ended, each of them fares as a job that has raised ``error``, which
+        may be ``GiveUp``, ``RetryAfter`` or ``Snooze``. Its job runs again with only its unfinished
+        items, and is dead-lettered when only those are left that have given up. If you call the
+        function directly, this raises ``error`` at once.
 
         Raises ``UsageError`` for an item that is not in the call, and in an atomic job.
         """

@@ -288,12 +288,23 @@ class JobParameters:
 
     def check_callback_signature(self, function: Callable[..., Any]) -> None:
         """Raise ``InvalidDeclaration`` if a callback does not fit the job's parameters."""
-        # With ``**kwargs`` or a decorator, the names depend on each call, and cannot be checked
-        # here. Otherwise, select the arguments of a made-up call, which raises if the callback does
-        # not fit.
-        if not (self._has_var_keyword or self.is_signature_uncertain or self.hidden_parameters):
-            names = dict.fromkeys(self.signature.parameters)
-            ResolvedArguments(self.ordered, self.ordered, names, self).select_for_callback(function)
+        self._select_for_made_up_call(function)
+
+    def may_pass_to(self, function: Callable[..., Any], name: str) -> bool:
+        """Return false if the callback ``function`` is certain not to get the argument ``name``."""
+        call = self._select_for_made_up_call(function)
+        return call is None or name in (*call.args, *call.kwargs.values())
+
+    def _select_for_made_up_call(self, function: Callable[..., Any]) -> Call | None:
+        """Return what a callback gets if each argument of the job is the name of its parameter.
+
+        With ``**kwargs`` or a decorator, the names depend on each call, so the result is ``None``.
+        """
+        if self._has_var_keyword or self.is_signature_uncertain or self.hidden_parameters:
+            return None
+        named = {name: name for name in self.signature.parameters}
+        arguments = ResolvedArguments(self.ordered, self.ordered, named, self)
+        return arguments.select_for_callback(function)
 
     def replace_arguments(
         self, call: Call, names: Collection[str], change: Callable[[str, Any], Any]

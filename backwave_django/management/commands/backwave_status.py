@@ -90,7 +90,7 @@ class Command(DatabaseCommand):
             counts = queue.counts
             columns = "".join(
                 f"{job_count!s:>9}"
-                for job_count in (counts.running, counts.due, counts.later_unpaused)
+                for job_count in (counts.running_jobs, counts.due, counts.later_unpaused)
             )
             restrictions = "".join(
                 f"  {restriction}" for restriction in _describe_queue_restrictions(queue)

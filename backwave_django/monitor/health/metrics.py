@@ -128,9 +128,13 @@ def _job_count_metrics(queues: Sequence[QueueView], clock: datetime) -> Iterator
     states = {state: count.number for state, count in count_jobs_by_state().items()}
     yield _build_gauge("jobs", "Jobs in each state. Stops at 10000.", "state", states)
     queue_samples = [
-        MetricSample({"queue": queue.name, "state": state}, getattr(queue.counts, state).number)
+        MetricSample({"queue": queue.name, "state": state}, count.number)
         for queue in queues
-        for state in ("due", "later", "running")
+        for state, count in (
+            ("due", queue.counts.due),
+            ("later", queue.counts.later),
+            ("running", queue.counts.running_jobs),
+        )
     ]
     help_text = "Unfinished jobs in each queue. Stops at 10000."
     yield Metric("backwave_queue_jobs", "gauge", help_text, queue_samples)

@@ -61,6 +61,8 @@ class SystemOverview(NamedTuple):
     counts: Mapping[JobState, CappedCount]
     activity: AttemptHistory
     markers: Sequence[ChartMarker]
+    slots_in_use: int
+    has_shared_calls: bool
     due: CappedCount
     oldest_due: datetime | None
     #: The jobs whose last attempt failed, and that will run again or are running.
@@ -109,6 +111,8 @@ def read_overview(
         counts=counts,
         activity=activity,
         markers=markers[-MAX_ROWS_PER_LIST:],
+        slots_in_use=sum(view.counts.running.number for view in inputs.queues),
+        has_shared_calls=any(view.counts.followers for view in inputs.queues),
         due=_add_counts([view.counts.due for view in inputs.queues]),
         retrying=_add_counts([row.retrying for row in inputs.failing]),
         error_messages=_read_error_messages(problems, inputs.failing) if sensitive else {},
@@ -212,7 +216,7 @@ def _queue_to_json(view: QueueView) -> dict[str, object]:
         "window": view.window,
         "opens_at": view.opens_at and view.opens_at.isoformat(),
         "set_by": dict(view.setting_sources),
-        "running": counts.running._asdict(),
+        "running": counts.running_jobs._asdict(),
         "due": counts.due._asdict(),
         "later": counts.later._asdict(),
         "oldest_due": counts.oldest_due and counts.oldest_due.isoformat(),

@@ -1,14 +1,15 @@
 """Finds the jobs that have shared one call of a job function with the ``batch`` option.
 
-A call is named by its leader's ID and ``run``. While it runs, the followers' leases point to the
-leader. Afterwards, the leader's outcome lists their IDs.
+While a call runs, the followers' leases point to the leader. Afterwards, all its outcomes have the
+same ``leader`` and ``started_at``. A call is named by the ID and the ``run`` of any of its jobs.
 """
 
 from collections.abc import Sequence
+from datetime import datetime
 from typing import Final, NamedTuple
 from uuid import UUID
 
-from django.db.models import F, Q
+from django.db.models import Q
 from django.db.models.functions import Length
 
 from backwave_django.conf import get_config
@@ -22,64 +23,63 @@ _MAX_RUN_DIGITS: Final = 9
 
 
 class SharedCall(NamedTuple):
-    """A call that served several jobs. Only its ``leader`` has its log."""
+    """A call that served several jobs."""
 
-    leader: UUID
-    run: int
-    #: How many jobs it served, minus one.
-    others: int
-
-    @property
-    def name(self) -> str:
-        """The value of the filter ``call`` that selects its jobs."""
-        return f"{self.leader}:{self.run}"
+    #: The value of the filter ``call`` that selects its jobs.
+    name: str
+    #: The job that has the call's log, or ``None`` if that job has been deleted.
+    leader: UUID | None
+    #: How many jobs it served, minus one, or ``None`` if that is not stored.
+    others: int | None
 
 
 def read_ended_calls(outcomes: Sequence[Outcome]) -> dict[int, SharedCall]:
-    """Return the shared call of each of a job's ``outcomes``, by the outcome's ID.
-
-    This leaves out the attempts in which the job ran alone, and calls whose leader is deleted.
-    """
+    """Return the shared call of each of a job's ``outcomes`` that has one, by the outcome's ID."""
     shared = [outcome for outcome in outcomes if outcome.leader]
     if not shared:
         return {}
-    # A follower's outcome does not have the leader's run, but all outcomes of a call have the same
-    # ``started_at``.
     of_leaders = Outcome.objects.using(get_config().database).filter(
         job_id__in={outcome.leader for outcome in shared if outcome.leader},
         started_at__in={outcome.started_at for outcome in shared},
-        leader=F("job_id"),
     )
-    rows = of_leaders.values_list("leader", "started_at", "run", Length("followers"))
-    calls = {
-        (leader, started_at): SharedCall(leader, run, (length + 1) // _CHARS_PER_FOLLOWER)
-        for leader, started_at, run, length in rows
-        if length
-    }
-    found = {outcome.pk: calls.get((outcome.leader, outcome.started_at)) for outcome in shared}
-    return {outcome_id: call for outcome_id, call in found.items() if call}
+    rows = of_leaders.values_list("job_id", "started_at", Length("followers"))
+    lengths: dict[tuple[UUID | None, datetime | None], int | None] = {}
+    for leader, started_at, length in rows:
+        # In a harness, the leader's next attempt may start at the same instant.
+        lengths[leader, started_at] = lengths.get((leader, started_at)) or length
+    calls = {}
+    for outcome in shared:
+        key = (outcome.leader, outcome.started_at)
+        length = lengths.get(key)
+        calls[outcome.pk] = SharedCall(
+            f"{outcome.job_id}:{outcome.run}",
+            outcome.leader if key in lengths else None,
+            (length + 1) // _CHARS_PER_FOLLOWER if length else None,
+        )
+    return calls
 
 
 def read_running_call(lease: Lease) -> SharedCall | None:
     """Return the call that a job with this lease is in, or ``None`` if the job runs alone."""
     leader = lease.leader or lease.job_id
     # There is a lease only for each running job, so this table does not grow.
-    leases = Lease.objects.using(get_config().database)
-    run = leases.filter(job_id=leader).values_list("run", flat=True).first()
-    others = leases.filter(leader=leader).count()
-    return SharedCall(leader, run, others) if run and others else None
+    others = Lease.objects.using(get_config().database).filter(leader=leader).count()
+    return SharedCall(f"{lease.job_id}:{lease.run}", leader, others) if others else None
 
 
 def call_condition(name: str) -> Q:
     """Match the jobs of the call with this ``SharedCall.name``."""
     job, _colon, run = name.rpartition(":")
     if not (job and run.isdecimal() and len(run) <= _MAX_RUN_DIGITS):
-        raise InvalidOption("call", name, "use the ID of its first job and that job's run: ID:1")
-    leader = parse_id(job, option="call")
+        raise InvalidOption("call", name, "use the ID of one of its jobs and that job's run: ID:1")
+    job_id = parse_id(job, option="call")
     alias = get_config().database
-    leases = Lease.objects.using(alias)
-    if leases.filter(job_id=leader, run=int(run)).exists():
+    leases, outcomes = Lease.objects.using(alias), Outcome.objects.using(alias)
+    if lease := leases.filter(job_id=job_id, run=int(run)).only("leader").first():
+        leader = lease.leader or job_id
         return Q(pk__in=[leader, *leases.filter(leader=leader).values_list("job_id", flat=True)])
-    outcomes = Outcome.objects.using(alias).filter(job_id=leader, run=int(run))
-    followers = outcomes.values_list("followers", flat=True).first() or ""
-    return Q(pk__in=[leader, *map(UUID, followers.split())])
+    if outcome := outcomes.filter(job_id=job_id, run=int(run)).only("leader", "started_at").first():
+        leader = outcome.leader or job_id
+        of_call = outcomes.filter(leader=leader, started_at=outcome.started_at)
+        return Q(pk__in=[leader, *of_call.values_list("job_id", flat=True)])
+    return Q(pk=job_id)

@@ -14,7 +14,7 @@ from operator import or_
 from typing import Final, NamedTuple
 from uuid import UUID
 
-from django.db.models import F, Q, QuerySet
+from django.db.models import F, OuterRef, Q
 from django.db.models.functions import Left, Length
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
@@ -35,6 +35,7 @@ from backwave_django.core.lifecycle.checkpoints import (
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.models import Checkpoint, Job
 from backwave_django.monitor.formats import format_instant, format_number
+from backwave_django.monitor.jobs.filters import has_rows_condition
 from backwave_django.monitor.jobs.open_waits import checkpoint_queryset, get_open_waits
 from backwave_django.monitor.jobs.parts import count_part_ids, find_part_ids
 lazy from backwave_django.jobs.payload.exceptions import find_exception_class_name
@@ -274,14 +275,16 @@ def read_position_saved_at(job_id: UUID) -> datetime | None:
     return positions.order_by("saved_at").values_list("saved_at", flat=True).last()
 
 
-def saved_progress_queryset() -> QuerySet[Checkpoint]:
-    """Return the positions, steps and waits that jobs have saved."""
-    return checkpoint_queryset().exclude(_IS_INPUT)
-
-
 def has_any_saved_progress(job_ids: Iterable[UUID]) -> bool:
-    """Return whether any of the jobs has saved a position, a step or a wait."""
-    return saved_progress_queryset().filter(job_id__in=job_ids).exists()
+    """Return whether any of the jobs has saved a position, a step, a wait or done items."""
+    jobs = Job.objects.using(get_config().database).filter(pk__in=list(job_ids))
+    return jobs.filter(has_saved_progress_condition()).exists()
+
+
+def has_saved_progress_condition() -> Q:
+    """Match the jobs that a requeue would resume, unless it starts from the beginning."""
+    checkpoints = checkpoint_queryset().exclude(_IS_INPUT).filter(job_id=OuterRef("pk"))
+    return Q(item_record__isnull=False) | has_rows_condition(checkpoints)
 
 
 def has_any_events(job_ids: Iterable[UUID]) -> bool:

@@ -29,7 +29,7 @@ from backwave_django.jobs.tags import CARRY_TAG_PREFIX
 from backwave_django.logs import warn_once
 from backwave_django.models import Dependency, Job, Schedule
 from backwave_django.monitor.database import TIMEOUT_SECONDS
-from backwave_django.monitor.jobs.checkpoints import saved_progress_queryset
+from backwave_django.monitor.jobs.checkpoints import has_saved_progress_condition
 from backwave_django.monitor.jobs.conditions import JobConditions
 from backwave_django.monitor.jobs.filters import (
     SEARCH,
@@ -147,7 +147,7 @@ def _build_count_annotations(*, messages: bool) -> dict[str, Any]:
         "has_key": Q(unique_key__isnull=False),
         "message": last_error_expression("message") if messages else Value(""),
         "quoted_payload": secret_payload_expression() if messages else Value(""),
-        "has_saved": has_rows_condition(saved_progress_queryset().filter(job_id=OuterRef("pk"))),
+        "has_saved": has_saved_progress_condition(),
         "has_schedule": Q(schedule__isnull=False),
         "has_at_most_once": F("at_most_once"),
         "has_workflow": Q(workflow__isnull=False),

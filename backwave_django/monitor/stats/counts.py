@@ -37,6 +37,7 @@ class CappedCount(NamedTuple):
 class QueueCounts(NamedTuple):
     """The numbers of due, later and running jobs in a queue.
 
+    ``running`` counts slots, so the jobs of a shared call count once. ``followers`` has the others.
     ``oldest_due`` is when the longest wait began, among the due jobs that were counted.
     ``awaiting_trial`` counts the suspects of a crash that have a slot, but are not running yet.
     """
@@ -48,6 +49,12 @@ class QueueCounts(NamedTuple):
     awaiting_trial: int = 0
     #: The ``later`` jobs whose type is paused. Pumps postpone these when they become due.
     of_paused_types: CappedCount = CappedCount(0, more=False)
+    followers: int = 0
+
+    @property
+    def running_jobs(self) -> CappedCount:
+        """The running jobs, including those that share another job's call."""
+        return self.running._replace(number=self.running.number + self.followers)
 
     @property
     def later_unpaused(self) -> CappedCount:
@@ -71,6 +78,7 @@ class _QueueCountsRow(NamedTuple):
     of_paused_types: int
     leased: int
     awaiting_trial: int
+    followers: int
     oldest_due: datetime | None
     oldest_keyed_due: datetime | None
     #: The number of ended pauses whose jobs may still be parked, in any queue.
@@ -158,6 +166,7 @@ SELECT {{queue_name}} AS name,
   {paused_count} AS of_paused_types,
   {_count_sql(leases)} AS leased,
   {_count_sql(waiting_leases)} AS awaiting_trial,
+  (SELECT count(l.leader) FROM {{lease}} l WHERE l.queue = {{queue_name}}) AS followers,
   {_oldest_wait_sql(unkeyed)} AS oldest_due,
   {_oldest_wait_sql(keyed)} AS oldest_keyed_due,
   (SELECT count(*) FROM {{type_pause}} t WHERE {_HAS_PAUSE_ENDED}) AS ended_pauses
@@ -285,6 +294,7 @@ def count_jobs_by_queue(
             min(filter(None, (row.oldest_due, row.oldest_keyed_due)), default=None),
             awaiting_trial=row.awaiting_trial,
             of_paused_types=_to_capped_count(row.of_paused_types),
+            followers=row.followers,
         )
         for row in rows
     }

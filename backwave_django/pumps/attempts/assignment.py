@@ -24,10 +24,11 @@ from concurrent.futures import Future
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from datetime import UTC, datetime, timedelta
 from threading import Thread
-from typing import Final
+from typing import Final, cast
 from uuid import UUID
 
 from msgspec import Struct, field
+from msgspec.structs import replace
 lazy from django.db.backends.base.base import BaseDatabaseWrapper
 
 from backwave_django.core.driver import events as e
@@ -72,6 +73,8 @@ class Assignment(Struct, eq=False):
     pump_id: UUID | None = None
     #: The pump's config at the time of the claim.
     config: DriverConfig | None = None
+    #: Whether the pump holds the attempt as a call of a function with ``batch``.
+    is_call: bool = False
     #: Sends the pump an event while the job function is running.
     send_to_pump: Callable[[e.ProgressSaved], object] = lambda _event: None
     #: Tells the pump that the atomic job of a lease has committed.
@@ -131,6 +134,8 @@ class Assignment(Struct, eq=False):
     fenced_connections: set[BaseDatabaseWrapper] = field(default_factory=set)
     #: When the job function returned. Its cleanup gets a timeout of its own.
     returned_at: datetime | None = None
+    #: What a function with ``batch`` has reported about its items, once it has ended.
+    call_report: e.CallReport | None = None
     #: Whether an atomic job is committing its success. The commit deletes the lease, so a missing
     #: lease does not then mean that the job has lost it. A job's own process reports this only
     #: once the commit has succeeded.
@@ -213,6 +218,17 @@ class Assignment(Struct, eq=False):
         """Note that an atomic job is ``STILL_WAITING`` for its transaction, or when it got it."""
         self.waited_until = at
         self.report_stage(waited_until=at)
+
+    def restart_timeout(self, at: datetime) -> None:
+        """Give the work after the job function a new timeout, also in a job's own process."""
+        self.returned_at = at
+        self.report_stage(waited_until=at)
+
+    def add_call_report[End: e.AttemptEnded](self, event: End) -> End:
+        """Return an end of this attempt with its ``call_report``, which holds however it ends."""
+        if self.call_report is not None and isinstance(event, e.EVENTS_WITH_ITEMS):
+            return cast("End", replace(event, items=self.call_report))
+        return event
 
     def note_commit(self) -> None:
         """Note that an atomic job has committed, so that a stopping pump awaits its callbacks."""

@@ -175,7 +175,7 @@ class JobExecution(Struct, kw_only=True, eq=False):
             self.started_at,
             returned_at,
             self.context.stored_output if output is None else output,
-            _encode_collected_tags(self.context),
+            encode_collected_tags(self.context),
             self.log.text(is_complete=True),
         )
 
@@ -187,7 +187,7 @@ class JobExecution(Struct, kw_only=True, eq=False):
         """
         job = self.assignment.job
         now = self._get_end_time()
-        tags = _encode_collected_tags(self.context)
+        tags = encode_collected_tags(self.context)
         match error:
             case CallNotPermitted():  # The function never ran, so this is no interruption.
                 return e.AttemptReleased(lease_id=job.lease_id, started_at=self.started_at)
@@ -228,7 +228,7 @@ class JobExecution(Struct, kw_only=True, eq=False):
                 return self._handle_failure(error, tags=tags)
 
     def _build_snooze_event(
-        self, signal: Snooze | Suspended, *, tags: str | None, now: datetime
+        self, signal: DelaySignal | Suspended, *, tags: str | None, now: datetime
     ) -> e.AttemptSnoozed | e.AttemptFailed:
         job = self.assignment.job
         holds, invalid_hold = collect_requested_limit_pauses(signal, job=job, now=now)
@@ -331,7 +331,7 @@ class JobExecution(Struct, kw_only=True, eq=False):
             started_at=self.started_at,
             finished_at=now,
             failure=failure,
-            tags=_encode_collected_tags(self.context),
+            tags=encode_collected_tags(self.context),
             output=self.context.stored_output,
             log=log_text,
         )
@@ -484,6 +484,7 @@ def _unwrap_retry(retry: RetryWithCall) -> BaseException:
     return BaseException.with_traceback(retry.error, join_traceback(entries))
 
 
-def _encode_collected_tags(context: JobContext) -> str | None:
+def encode_collected_tags(context: JobContext) -> str | None:
+    """Return the tags that an attempt has added, as JSON, or ``None`` without any."""
     tags = context.collected_tags()
     return encode_tags(tags) if tags else None

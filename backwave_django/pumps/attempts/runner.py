@@ -31,6 +31,7 @@ from asgiref.sync import sync_to_async
 from backwave_django.core.bounds import MAX_PROGRESS_MESSAGE_CHARS
 from backwave_django.core.driver import events as e
 from backwave_django.core.lifecycle.job import LeasedJob, to_job_type_version
+from backwave_django.core.lifecycle.leases import Progress
 from backwave_django.core.lifecycle.outcomes import OutcomeKind, UnroutableReason
 from backwave_django.core.lifecycle.retries import Retry
 from backwave_django.core.lifecycle.stacks import StackSample
@@ -42,6 +43,7 @@ from backwave_django.jobs.declare.registry import (
 )
 from backwave_django.jobs.enqueue.owners import Scope, owner_scope, scope_of_job, this_thread
 from backwave_django.jobs.runtime.batch_context import BatchContext
+from backwave_django.jobs.runtime.batch_items import CallItems
 from backwave_django.jobs.runtime.carried import (
     NoEntry,
     aapply_carried_values,
@@ -59,12 +61,8 @@ from backwave_django.jobs.tags import (
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.attempts.atomic import AtomicRunner
-from backwave_django.pumps.attempts.batches import (
-    BatchExecution,
-    JoinedCall,
-    decode_lists,
-    join_jobs,
-)
+from backwave_django.pumps.attempts.batch_arguments import JoinedCall, join_jobs
+from backwave_django.pumps.attempts.batches import BatchExecution
 from backwave_django.pumps.attempts.checkpoints import LeasedCheckpoints
 from backwave_django.pumps.attempts.execution import (
     Handler,
@@ -123,6 +121,7 @@ class AttemptRunner:
         middleware: Sequence[Middleware] = (),
         attempt_logger: AttemptLogger | None = None,
         observers: Sequence[AttemptObserver] = (),
+        observers_of_calls: Sequence[AttemptObserver] = (),
         own_process: Callable[[Assignment], e.AttemptEnded | None] | None = None,
         new_sync_calls: Callable[[], SyncCallExecutor] | None = None,
         error_tracker: ErrorTracker,
@@ -140,6 +139,8 @@ class AttemptRunner:
         self.attempt_logger = attempt_logger or AttemptLogger()
         self._observers: tuple[AttemptObserver, ...] = (self.attempt_logger, *observers)
         self._observers_except_logger = tuple(observers)
+        #: These hear only of the ends of jobs with ``batch``.
+        self._observers_of_calls = observers_of_calls
         self._own_process_runner = own_process
         # A job of the public schema needs no tag, but its coroutines must follow it into a tenant.
         self._always_carries = uses_tenants()
@@ -266,6 +267,7 @@ class AttemptRunner:
                 now,
                 event,
                 sample=assignment.sample,
+                is_call=assignment.is_call,
             )
             self._call_observers_ended(observers, assignment, end)
         else:
@@ -290,6 +292,7 @@ class AttemptRunner:
                 now,
                 is_final_timeout=is_final,
                 sample=assignment.timeout_sample or assignment.sample,
+                is_call=assignment.is_call,
             )
             # Behind a blocked event loop, an attempt can time out before it has begun.
             with nullcontext() if assignment.reporter else self._reporting(assignment):
@@ -307,6 +310,8 @@ class AttemptRunner:
     ) -> None:
         if assignment.reporter is not None:
             assignment.reporter.on_attempt_ended(end)
+        if end.job.batch_key is not None:
+            observers = (*observers, *self._observers_of_calls)
         for observer in observers:
             try:
                 observer.on_attempt_ended(end)
@@ -390,8 +395,10 @@ class AttemptRunner:
             log_error_without_secrets(message, job.job_id, error=error, job=job, extra=fields)
         except BaseException:  # inspecting the exception raises another one
             placeholder = RuntimeError("the job function raised an exception that cannot be shown")
-            return self._fail_outside_job_function(assignment, placeholder, started_at=started_at)
-        return failure
+            failure = self._fail_outside_job_function(
+                assignment, placeholder, started_at=started_at
+            )
+        return assignment.add_call_report(failure)
 
     def _run_with_carried_values(
         self, assignment: Assignment, services: AttemptServices, *, started_at: datetime
@@ -520,16 +527,17 @@ class AttemptRunner:
             owner_scope.set(scope_of_job(job, attempt=log))
         if OBSERVER_TAG_PREFIX in job.tags:
             causing_observers.set(get_causing_observer_names(job.wire_name, job.tags))
-        lists = None
+        joined: JoinedCall | None = None
         try:
             resolved = resolve_stored_job(job.wire_name, job.payload, job.payload_version)
             # With ``batch``, one call serves this job and its ``followers``. Each brings a list of
             # items, and the function gets them all.
             if job.followers or (isinstance(resolved, tuple) and resolved[0].batch):
-                joined = join_jobs(job, started_at=started_at)
-                if not isinstance(joined, JoinedCall):
-                    return joined
-                resolved, lists = (joined.job_type, joined.call), joined.lists
+                result = join_jobs(job, started_at=started_at)
+                if not isinstance(result, JoinedCall):
+                    return result
+                joined = result
+                resolved = (joined.job_type, joined.call)
         except BaseException as error:  # an upcast is the author's code
             return self._fail_outside_job_function(
                 assignment, error, started_at=started_at, log=log
@@ -538,11 +546,12 @@ class AttemptRunner:
             return make_unroutable_event(job, resolved, started_at=started_at)
         job_type, call = resolved
         context = self._build_job_context(assignment, services, job_type, log)
-        if lists and isinstance(context, BatchContext):
-            context.begin_call(
-                lists, decode_lists=lambda: decode_lists(job), is_atomic=job_type.atomic
-            )
-        return (BatchExecution if lists else JobExecution)(
+        build: Callable[..., JobExecution] = JobExecution
+        if joined and isinstance(context, BatchContext):
+            items = CallItems(joined.items, decode_again=joined.decode_items_again)
+            context.begin_call(items, is_atomic=job_type.atomic)
+            build = partial(BatchExecution, joined=joined, items=items)
+        return build(
             assignment=assignment,
             job_type=job_type,
             call=call,
@@ -571,18 +580,20 @@ class AttemptRunner:
                 mask_secrets=log.secrets.mask_encrypted,
             )
 
+        def send_progress(done: int, total: int | None, message: str, data: str | None) -> Progress:
+            text = log.secrets.mask_for_storage(str(message), max_chars=MAX_PROGRESS_MESSAGE_CHARS)
+            if job.followers and job.owner is None:
+                # The leader's user would see the text, which may be about anybody's item.
+                log.add_progress_text(text)
+                text, data = "", None
+            return self._progress.set_progress(job.lease_id, done, total, text, data=data)
+
         return (BatchContext if job_type.batch else JobContext)(
             job,
             max_attempts=Retry.decode(job.retry).max_attempts,
             signals=assignment.signals,
             services=services,
-            progress=lambda done, total, message, data: self._progress.set_progress(
-                job.lease_id,
-                done,
-                total,
-                log.secrets.mask_for_storage(str(message), max_chars=MAX_PROGRESS_MESSAGE_CHARS),
-                data=data,
-            ),
+            progress=send_progress,
             pump_id=assignment.pump_id,
             lease_left=lambda: self._get_remaining_lease_time(assignment),
             checkpoints=checkpoints,

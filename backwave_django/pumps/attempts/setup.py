@@ -45,6 +45,7 @@ def build_attempt_runner(
     deferred_writes: DeferredWrites | None = None,
     attempt_logger: AttemptLogger | None = None,
     observers: Sequence[AttemptObserver] = (),
+    observers_of_calls: Sequence[AttemptObserver] = (),
     own_process: Callable[[Assignment], AttemptEnded | None] | None = None,
     new_sync_calls: Callable[[], SyncCallExecutor] | None = None,
 ) -> AttemptRunner:
@@ -64,6 +65,7 @@ def build_attempt_runner(
         middleware=middleware,
         attempt_logger=attempt_logger,
         observers=observers,
+        observers_of_calls=observers_of_calls,
         own_process=own_process,
         new_sync_calls=new_sync_calls,
         error_tracker=error_tracker,

@@ -68,9 +68,11 @@ class SentryAttempt:
         #: The open span, in a list so that only one of two threads can take it.
         self._spans: list[spans.Span] = []
         self._captured_error: BaseException | None = None
+        self._is_shared_call = False
 
     def begin(self, job: LeasedJob, *, now: datetime) -> None:
         """Describe the job in the current scope, and start its span."""
+        self._is_shared_call = bool(job.followers)
         events.drop_duplicate_log_events()
         events.tag_scope(job)
         scope = sentry_sdk.get_isolation_scope()
@@ -89,9 +91,8 @@ class SentryAttempt:
             self._spans.append(start_span(op="function", stored=self._pump_span, attributes={}))
         else:
             attributes = _build_span_attributes(job, now=now)
-            self._spans.append(
-                start_span(op="queue.process", stored=job.trace, attributes=attributes)
-            )
+            stored = None if job.followers else job.trace  # A shared call has a trace of its own.
+            self._spans.append(start_span(op="queue.process", stored=stored, attributes=attributes))
         masker.adopt_current_span()
 
     def hand_over(self) -> str:
@@ -106,7 +107,10 @@ class SentryAttempt:
         """Send the exception that has failed the attempt, if it is to be reported."""
         if events.should_report_failure(job.wire_name, is_final=is_final):
             self._captured_error = error
-            with hide_frame_locals(error, job):
+            with hide_frame_locals(error, job), sentry_sdk.new_scope() as scope:
+                if self._is_shared_call and not job.followers:  # The error is from ``ctx.fail``.
+                    scope.set_tag("job_id", str(job.job_id))
+                    masking.mask_attempt(job)
                 events.capture_exception(error, is_final=is_final)
 
     @log_and_suppress_errors()
@@ -149,7 +153,7 @@ class SentryAttempt:
 
 def _build_span_attributes(job: LeasedJob, *, now: datetime) -> dict[str, str | int | float]:
     return spans.messaging_attributes(job.jobs) | {
-        "messaging.message.id": str(job.job_id),
+        **telemetry.identify_message(job),
         "messaging.message.retry.count": job.attempt - 1,
         "messaging.message.receive.latency": (now - job.waiting_since(now)).total_seconds() * 1000,
     }

@@ -68,6 +68,7 @@ from backwave_django.pumps.pump.store_client import PumpStore
 from backwave_django.pumps.reporting.attempt_log import AttemptEnd, AttemptLogger, AttemptObserver
 from backwave_django.pumps.reporting.counts import AttemptCounter
 from backwave_django.pumps.reporting.deferred_writes import DeferredWrites
+from backwave_django.pumps.reporting.postponements import PostponementWatcher
 from backwave_django.pumps.reporting.progress import ProgressBuffer
 from backwave_django.pumps.reporting.tracing import TracingObserver
 from backwave_django.pumps.sessions.async_connections import AsyncAttemptConnections
@@ -447,6 +448,7 @@ class Node:
                 middleware=self._middleware,
                 attempt_logger=AttemptLogger(info),
                 observers=observers,
+                observers_of_calls=[PostponementWatcher()],
                 own_process=run_in_process,
             ),
             inbox=inbox,

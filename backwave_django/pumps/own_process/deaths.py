@@ -101,7 +101,7 @@ class ProcessDeath:
         """Handle an exit that Backwave has not caused."""
         job = self._job
         due_at = plan_retry(job, started_at=self._started_at, failed_at=self._now).due_at(self._now)
-        is_final = next_state_after_crash(job, due_at=due_at).due_at is None
+        is_final = not (job.followers or next_state_after_crash(job, due_at=due_at).due_at)
         logger.log(
             logging.ERROR if is_final else logging.WARNING,
             "job %s (%s) killed its process: %s",

@@ -30,7 +30,7 @@ from contextlib import suppress
 from datetime import datetime, timedelta
 from typing import Any, Final
 
-from msgspec import ValidationError, convert, structs
+from msgspec import ValidationError, convert, to_builtins
 
 from backwave_django.core.driver import events as e
 from backwave_django.core.lifecycle.job import LeasedJob
@@ -112,10 +112,8 @@ def decode_leased_job(fields: list[Any]) -> LeasedJob:
 
 def encode_end_event(event: e.AttemptEnded) -> dict[str, object]:
     """Return the event that ended an attempt as a dict, to send it to the pump as JSON."""
-    fields = structs.asdict(event)
-    if own_ends := fields.get("own_ends"):
-        fields["own_ends"] = list(map(encode_end_event, own_ends))
-    return {"kind": type(event).__name__, **fields}
+    fields: dict[str, object] = to_builtins(event)
+    return fields
 
 
 def decode_end_event(fields: Mapping[str, Any]) -> e.AttemptEnded | None:

@@ -110,10 +110,12 @@ class AttemptWatcher:
             return self._build_event_for_ended_process()
 
     def _has_missed_deadline(self) -> bool:
-        job = self._assignment.job
         # A job loses its deadline once it has saved progress.
-        deadline = None if job.has_progressed else job.deadline
-        return deadline is not None and deadline <= self._clock.now()
+        return any(
+            job.deadline is not None and job.deadline <= self._clock.now()
+            for job in self._assignment.job.jobs
+            if not job.has_progressed
+        )
 
     def _send_job(self) -> bool:
         assignment = self._assignment

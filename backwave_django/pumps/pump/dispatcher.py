@@ -101,6 +101,7 @@ class Dispatcher:
                 send_to_pump=self._pump.inbox.put_with_deferred_wakeup,
                 announce_commit=self._worker.announce_commit,
                 config=config,
+                is_call=job.wire_name in config.batch_sizes,
             )
             if job.lease_id in command.need_permits:
                 assignment.permit = CallPermit(

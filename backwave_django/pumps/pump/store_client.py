@@ -269,10 +269,12 @@ class StoreClient:
     def _build_report_event(
         self, report: c.Report | c.Release, result: ReportResult
     ) -> e.ReportReturned:
-        """Return the event for the result of a report.
+        """Count the calls of a report, and return the event for its result.
 
         Outcomes that were not sent are marked as busy, so that they are retried.
         """
+        for call in report.calls:
+            self._attempt_counter.count_call(call)
         if waiting := self._deferred_writes.waiting_leases:
             busy = [
                 ReportedOutcome(outcome.lease_id, ReportStatus.BUSY)

@@ -20,7 +20,11 @@ _MAY_RUN_AGAIN_MESSAGE: Final = "they will run again unless they are at_most_onc
 
 def log_unfinished_jobs(pump: PumpState) -> None:
     """Log the jobs that still run at the exit, and those whose outcome was not recorded."""
-    running = {assignment.job.job_id: assignment for assignment in pump.assignments.list_all()}
+    running = {
+        job.job_id: assignment
+        for assignment in pump.assignments.list_all()
+        for job in assignment.job.jobs
+    }
     jobs_by_consequence: dict[str, list[str]] = {}
     for job_id, assignment in running.items():
         name = f"{assignment.job.wire_name} {job_id}"
@@ -51,9 +55,9 @@ def _list_unrecorded_job_ids(pump: PumpState) -> list[UUID]:
         # The pump is stuck in a database call, or has exited straight after one that failed. So it
         # has not heard of the jobs that ended meanwhile.
         ends = [event for event in pump.inbox.peek() if isinstance(event, AttemptEnded)]
-        jobs = [pump.assignments.find_recently_ended_job(end.lease_id) for end in ends]
-        job_ids += [job.job_id for job in jobs if job is not None and job.job_id not in job_ids]
-    return job_ids
+        leaders = [pump.assignments.find_recently_ended_job(end.lease_id) for end in ends]
+        job_ids += [job.job_id for leader in leaders if leader for job in leader.jobs]
+    return list(dict.fromkeys(job_ids))
 
 
 def _describe_unfinished_job_fate(assignment: Assignment, *, now: datetime) -> str:

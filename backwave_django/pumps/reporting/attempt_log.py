@@ -69,6 +69,8 @@ class AttemptEnd(Struct, frozen=True):
     is_final_timeout: bool = False
     #: Where the attempt was at its timeout, or else where it was last seen.
     sample: StackSample | None = None
+    #: Whether the job's type has ``batch``, so that the driver decides an outcome for each job.
+    is_call: bool = False
 
     @property
     def wait_seconds(self) -> float:
@@ -147,7 +149,7 @@ class AttemptLogger(AttemptObserver):
         limiter = self._info_limiter if level == logging.INFO else self._failure_limiter
         if not phrase or not limiter.try_acquire():  # A failure has no phrase.
             return
-        reason = f", in a call for {len(job.jobs)} jobs" if job.followers else ""
+        reason = _describe_call(end)
         stack = ""
         fields = self.fields(job)
         if end.kind in {OutcomeKind.TIMED_OUT, OutcomeKind.UNDECODABLE}:
@@ -324,12 +326,23 @@ def _describe_end(end: AttemptEnd) -> tuple[str, tuple[str, ...]]:
     return phrase, ()
 
 
+def _describe_call(end: AttemptEnd) -> str:
+    """Return the words that say that an end is that of a call, and not of each of its items."""
+    words = f", in a call for {len(end.job.jobs)} jobs" if end.job.followers else ""
+    if not (isinstance(end.event, e.EVENTS_WITH_ITEMS) and end.event.items):
+        return words
+    jobs = end.event.items.jobs
+    failed = sum(len(each.indexes) for job in jobs for each in job.failed)
+    failed += sum(len(each.indexes) for job in jobs for each in job.record.given_up)
+    return f"{words}, failed items: {failed}" if failed else words
+
+
 def _describe_next_attempt(end: AttemptEnd, decision: RetryDecision | None) -> str:
     """Return the words about the job's next attempt, or ``""`` if its retries are over."""
     if decision is None or decision.final:
         return ""
     if end.job.followers:
-        return f"the {len(end.job.jobs)} jobs of its call run again"
+        return f"in a call for {len(end.job.jobs)} jobs, whose unfinished items run again"
     plan = plan_retry(
         end.job,
         started_at=end.started_at,

@@ -3,8 +3,9 @@
 import threading
 from collections.abc import Iterable
 
-from backwave_django.core.driver.events import AttemptSucceeded
-from backwave_django.core.driver.verdicts import decide_outcome
+from backwave_django.core.driver.calls import list_counted_jobs
+from backwave_django.core.driver.commands import EndedCall
+from backwave_django.core.driver.events import AttemptCommitted
 from backwave_django.core.lifecycle.attempt_counts import (
     UNKNOWN_TYPE,
     AttemptCount,
@@ -25,45 +26,26 @@ class AttemptCounter(AttemptObserver):
         self._counts = AttemptCountAccumulator()
 
     def on_attempt_ended(self, end: AttemptEnd) -> None:
-        """Count one attempt."""
-        job = end.job
-        if job.batch_key and end.kind is OutcomeKind.SUCCEEDED:
-            self._count_jobs_of_call(end)
+        """Count one attempt. The outcomes of a call are not known yet, unless it has committed."""
+        if end.is_call and not isinstance(end.event, AttemptCommitted):
             return
-        kind = end.kind
-        name = UNKNOWN_TYPE if kind is OutcomeKind.UNROUTABLE else job.wire_name
-        with self._lock:
-            self._counts.add(
-                name,
-                job.queue,
-                kind,
-                due_at=job.due_at if job.run == 1 else job.waiting_since(end.started_at),
-                started_at=end.started_at,
-                finished_at=end.finished_at,
-            )
-
-    def _count_jobs_of_call(self, end: AttemptEnd) -> None:
-        """Count each job of a ``batch`` call that has returned, with an equal part of its time.
-
-        A job has succeeded unless it has an end of its own in ``own_ends``, as after ``ctx.fail``.
-        """
-        jobs = end.job.jobs
-        own_ends = end.event.own_ends if isinstance(end.event, AttemptSucceeded) else ()
-        kinds = {
-            own.lease_id: decide_outcome(own, job=end.job, signalled=None, now=end.finished_at).kind
-            for own in own_ends
-        }
-        finished_at = end.started_at + (end.finished_at - end.started_at) / len(jobs)
+        jobs = end.job.jobs if end.is_call else (end.job,)
         with self._lock:
             for job in jobs:
                 self._counts.add(
-                    job.wire_name,
+                    UNKNOWN_TYPE if end.kind is OutcomeKind.UNROUTABLE else job.wire_name,
                     job.queue,
-                    kinds.get(job.lease_id, end.kind),
-                    due_at=job.waiting_since(end.started_at),
+                    end.kind,
+                    due_at=job.due_at if job.run == 1 else job.waiting_since(end.started_at),
                     started_at=end.started_at,
-                    finished_at=finished_at,
+                    finished_at=end.finished_at,
                 )
+
+    def count_call(self, call: EndedCall) -> None:
+        """Count the jobs of a call whose outcomes have been reported, each with the call's time."""
+        outcome = call.outcome
+        for job, kind in list_counted_jobs(call):
+            self.on_attempt_ended(AttemptEnd(job, kind, outcome.started_at, outcome.finished_at))
 
     def put_back(self, counts: Iterable[AttemptCount]) -> None:
         """Restore counts that were taken but could not be stored."""

@@ -96,6 +96,21 @@ def join_traceback(entries: Sequence[TracebackType]) -> TracebackType | None:
     return joined
 
 
+def identify_exception(error: BaseException) -> int | tuple[object, ...]:
+    """Return a value that is equal for exceptions that would be stored and retried alike."""
+    try:
+        frames = [
+            (each.tb_frame.f_code, each.tb_lasti) for each in split_traceback(error.__traceback__)
+        ]
+        chain = (error.__cause__, error.__context__)
+        attributes = tuple(vars(error).items())
+        key = (type(error), str(error), error.args, chain, attributes, tuple(frames))
+        hash(key)
+    except Exception:  # It has an attribute such as a list, or its class is broken.
+        return id(error)
+    return key
+
+
 def is_printable(error: BaseException) -> bool:
     """Return whether the messages of ``error`` and its causes fit any UTF-8 stream.
 

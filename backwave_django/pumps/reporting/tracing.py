@@ -13,11 +13,13 @@ from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
 from backwave_django.logs import SafeLogger
 from backwave_django.pumps.reporting.attempt_log import AttemptEnd, AttemptObserver
+from backwave_django.telemetry import identify_message
 from backwave_django.telemetry.opentelemetry import (
     build_span_attributes,
     context_from_traceparent,
     get_tracer,
     mark_failed,
+    spans_of_calls,
 )
 
 logger = SafeLogger("backwave.job")
@@ -78,21 +80,22 @@ class TracingObserver(AttemptObserver):
         context.attach(trace.set_span_in_context(span))
 
     def _start_span(self, tracer: Tracer, job: LeasedJob) -> Span:
-        enqueue_contexts = [context_from_traceparent(each.trace) for each in job.jobs]
+        traceparents = dict.fromkeys(each.trace for each in job.jobs)
+        enqueue_contexts = [context_from_traceparent(each) for each in traceparents]
         enqueues = [trace.get_current_span(each).get_span_context() for each in enqueue_contexts]
-        return tracer.start_span(
+        span = tracer.start_span(
             f"process {job.queue}",
             # A shared call belongs to none of its jobs' traces, and only links to them.
             context=context.Context() if job.followers else enqueue_contexts[0],
             kind=trace.SpanKind.CONSUMER,
             links=[trace.Link(each) for each in enqueues if each.is_valid],
             attributes=build_span_attributes("process", job.jobs)
-            | {
-                "messaging.message.id": str(job.job_id),
-                "messaging.consumer.group.name": self._group,
-                "backwave.attempt": job.attempt,
-            },
+            | identify_message(job)
+            | {"messaging.consumer.group.name": self._group, "backwave.attempt": job.attempt},
         )
+        if job.followers:
+            spans_of_calls[job.lease_id] = span
+        return span
 
 
 def _record_outcome_on_span(span: Span, end: AttemptEnd) -> None:

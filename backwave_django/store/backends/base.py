@@ -43,7 +43,7 @@ COMMON_PLACEHOLDERS: Final = {
     "is_key": SqlPlaceholder("= ?"),  # see ``PostgreSQL.placeholders``
     "bigint": "bigint",
     "varchar": "varchar",
-    "length": "length",
+    "bytes": SqlPlaceholder("octet_length(?)"),
     # The next three are for databases without shutdown locks, where no such lock is ever granted.
     "take_shutdown_lock": "0",  # see ``store.maintenance.shutdown_locks``
     "is_shutdown_lock_free": "0",

@@ -62,7 +62,7 @@ _IS_FOLLOWER_SQL: Final = fill_sql(
 SELECT_FOLLOWERS: Final = Statement(
     fill_sql(
         """
-SELECT t.id, t.due_at, t.batch_items, {length}(t.payload) AS size
+SELECT t.id, t.due_at, t.batch_items, {bytes:t.payload} AS size
 FROM {job} t{index:backwave_job_batch}
 WHERE {is_follower}
   AND t.due_at >= %(after_due)s AND (t.due_at > %(after_due)s OR t.id > %(after_id)s)

@@ -17,12 +17,24 @@ from backwave_django.store.claim.postgresql import ClaimedRow, lease_parameters,
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement, fill_sql
 
+# The next jobs ``t`` of the cohort of the call ``c``. IS TRUE leaves the planner only their index.
+_NEXT_JOBS_SQL: Final = fill_sql(
+    """SELECT t.id, COALESCE(t.batch_items, 1) AS items, octet_length(t.payload) AS bytes
+      FROM {job} t
+      WHERE t.state = 'scheduled' AND t.batch_key = c.batch_key AND t.queue = c.queue
+        AND t.priority = c.priority AND t.spent = c.spent AND t.lost = c.lost
+        AND (t.due_at, t.id) > (c.after_due, c.leader) AND t.due_at <= c.latest
+        AND (t.limit_key IS NOT DISTINCT FROM c.limit_key AND {may_follow}) IS TRUE
+      ORDER BY t.due_at, t.id""",
+    may_follow=MAY_FOLLOW_SQL,
+)
+_WITH_TOTALS_SQL: Final = (
+    "x.id, sum(x.items) OVER so_far AS items, sum(x.bytes) OVER so_far AS bytes"
+)
 # The first half of the statement. ``call`` has a row for each call, and ``ord`` numbers them from
-# 1. For each call, ``x`` locks the next jobs of its cohort, and ``f`` adds running totals of their
-# items and bytes. ``pick`` keeps the jobs whose totals still fit into the call.
-#
-# Each job has at least one item, so ``items_left`` jobs are enough. Those among them that do not
-# fit stay locked only until this statement ends. IS TRUE leaves the planner only the batch index.
+# 1. ``room`` counts how many of a call's next jobs fit before one does not, and locks none. Each
+# job has at least one item, so ``items_left`` is the most. Then that many jobs are locked. Other
+# claims may have taken some of the counted ones, so ``pick`` checks the running totals again.
 _PICK_FOLLOWERS_SQL: Final = """
 WITH call AS MATERIALIZED (
   SELECT * FROM unnest(%(batch_key)s::text[], %(queue)s::text[], %(priority)s::smallint[],
@@ -32,15 +44,15 @@ WITH call AS MATERIALIZED (
     WITH ORDINALITY AS c(batch_key, queue, priority, spent, lost, limit_key, leader, after_due,
       latest, items_left, bytes_left, ord)),
 pick AS MATERIALIZED (
-  SELECT f.id, c.ord FROM call c CROSS JOIN LATERAL (
-    SELECT x.id, sum(x.items) OVER so_far AS items, sum(x.bytes) OVER so_far AS bytes FROM (
-      SELECT t.id, COALESCE(t.batch_items, 1) AS items, octet_length(t.payload) AS bytes
-      FROM {job} t
-      WHERE t.state = 'scheduled' AND t.batch_key = c.batch_key AND t.queue = c.queue
-        AND t.priority = c.priority AND t.spent = c.spent AND t.lost = c.lost
-        AND (t.due_at, t.id) > (c.after_due, c.leader) AND t.due_at <= c.latest
-        AND (t.limit_key IS NOT DISTINCT FROM c.limit_key AND {may_follow}) IS TRUE
-      ORDER BY t.due_at, t.id LIMIT c.items_left FOR UPDATE SKIP LOCKED) x
+  SELECT f.id, c.ord FROM call c LEFT JOIN LATERAL (
+    SELECT n.number - 1 AS jobs FROM (
+      SELECT row_number() OVER so_far AS number, {with_totals}
+      FROM ({next_jobs} LIMIT c.items_left) x
+      WINDOW so_far AS (ROWS UNBOUNDED PRECEDING)) n
+    WHERE n.items > c.items_left OR n.bytes > c.bytes_left LIMIT 1) room ON true
+  CROSS JOIN LATERAL (
+    SELECT {with_totals}
+    FROM ({next_jobs} LIMIT COALESCE(room.jobs, c.items_left) FOR UPDATE SKIP LOCKED) x
     WINDOW so_far AS (ROWS UNBOUNDED PRECEDING)) f
   WHERE f.items <= c.items_left AND f.bytes <= c.bytes_left),
 """
@@ -51,7 +63,7 @@ _CALL_OF_JOB_SQL: Final = """(SELECT c.ord FROM call c WHERE c.batch_key = j.bat
       AND (c.queue, c.priority, c.spent, c.lost) = (j.queue, j.priority, j.spent, j.lost)
       AND c.limit_key IS NOT DISTINCT FROM j.limit_key LIMIT 1)"""
 LEASE_FOLLOWERS: Final = Statement(
-    fill_sql(_PICK_FOLLOWERS_SQL, may_follow=MAY_FOLLOW_SQL)
+    fill_sql(_PICK_FOLLOWERS_SQL, next_jobs=_NEXT_JOBS_SQL, with_totals=_WITH_TOTALS_SQL)
     + lease_picked_sql(
         ord_of_job=_CALL_OF_JOB_SQL,
         # A follower that was still waiting for its batch becomes due now.

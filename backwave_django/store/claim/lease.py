@@ -13,6 +13,7 @@ from uuid import UUID
 from backwave_django.core.contract import ClaimRequest
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.limits.subqueues import Subqueue
+from backwave_django.store.claim.passing import find_start
 from backwave_django.store.claim.subqueues import build_first_jobs_query, claimable_parameters
 from backwave_django.store.job_columns import leased_job_sql
 from backwave_django.store.sql.own_environment import IS_OWN, environment_sql_parameters
@@ -49,7 +50,13 @@ def lease_step_by_step(
             if not lock_limit:
                 continue
             statement = LOCK_FIRST_PLAIN_JOBS if subqueue.key is None else LOCK_FIRST_KEYED_JOBS
-            parameters = {**subqueue._asdict(), **common_parameters, "limit": lock_limit}
+            since = find_start(session, request, subqueue).due_at
+            parameters = {
+                **subqueue._asdict(),
+                **common_parameters,
+                "since": since,
+                "limit": lock_limit,
+            }
             rows = executor.fetch(statement, parameters)
             locked |= {row.id: subqueue for row in rows}
         jobs = lease_locked_jobs(session, request, list(locked), now=now)

@@ -21,8 +21,9 @@ from backwave_django.core.limits.buckets import RateBucket
 from backwave_django.core.limits.subqueues import JobPosition, Subqueue
 from backwave_django.store.claim.buckets import build_bucket_row
 from backwave_django.store.claim.fast_path import FastPathCache, begin_fast_claim
-from backwave_django.store.claim.floors import Floors, floor_parameters
+from backwave_django.store.claim.floors import floor_parameters
 from backwave_django.store.claim.lease_census import NEW_LEASE_ID_SQL
+from backwave_django.store.claim.passing import find_start
 from backwave_django.store.claim.subqueues import claimable_parameters, keyed_subqueue_sql
 from backwave_django.store.job_columns import LEASED_COLUMNS_SQL, leased_job_sql
 from backwave_django.store.report.postgresql import build_report_query, parse_report_rows
@@ -256,12 +257,12 @@ def build_claim_query(
     The statement leases none if a keyed job of their levels has become due after ``keyed_after``.
     """
     memory = session.get_state(FastPathCache)
-    floors = session.get_state(Floors)
     return LEASE_UNLIMITED_JOBS, {
         "queues": [subqueue.queue for subqueue in subqueues],
         "priorities": [subqueue.priority for subqueue in subqueues],
         **floor_parameters(
-            max(memory.last_claimed_position(each), floors.of_subqueue(each)) for each in subqueues
+            max(memory.last_claimed_position(each), find_start(session, request, each))
+            for each in subqueues
         ),
         "keyed_after": keyed_after,
         **lease_parameters(session, request, limit=limit, now=now),
@@ -290,7 +291,7 @@ def lease(
         "shares": shares,
         "keys": keys,
         "counts": list(counts.values()),
-        **floor_parameters(map(session.get_state(Floors).of_subqueue, subqueues)),
+        **floor_parameters(find_start(session, request, each) for each in subqueues),
         **lease_parameters(session, request, limit=limit, now=now),
     }
     leased: dict[Subqueue, list[LeasedJob]] = {}

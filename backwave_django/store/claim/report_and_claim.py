@@ -85,7 +85,7 @@ def _try_report_and_claim_together(
     # Each of the outcomes that are excluded here needs further statements.
     are_simple = all(
         not (candidate.unroutable or candidate.holds or candidate.next_call or candidate.batch_key)
-        and not candidate.is_owner_closed
+        and not (candidate.is_owner_closed or candidate.item_record)
         and candidate.kind is not OutcomeKind.SNOOZED
         for candidate in outcomes
     )

@@ -13,6 +13,7 @@ from backwave_django.core.contract import ClaimRequest
 from backwave_django.core.limits.subqueues import FIRST_POSITION, JobPosition, Subqueue
 from backwave_django.store.claim.floors import Floors, floor_parameters
 from backwave_django.store.claim.indexes import PLAIN_JOBS
+from backwave_django.store.claim.passing import find_start
 from backwave_django.store.claim.paused_types import PausedJobTypeCache
 from backwave_django.store.report.unroutable import SkippedJobTypes
 from backwave_django.store.sql.blocking import is_claimable_sql
@@ -167,7 +168,7 @@ def _first_jobs_sql(columns: str, *, keyed: bool) -> str:
         jobs = f"{PLAIN_JOBS} AND j.queue = %(queue)s"
     return (
         f"SELECT {columns} FROM {jobs} AND j.priority = %(priority)s AND j.due_at <= %(now)s"  # noqa: S608 - constants
-        f" AND {_IS_CLAIMABLE} ORDER BY j.due_at, j.id LIMIT %(limit)s"
+        f" AND j.due_at >= %(since)s AND {_IS_CLAIMABLE} ORDER BY j.due_at, j.id LIMIT %(limit)s"
     )
 
 
@@ -234,12 +235,12 @@ SELECT f.share, f.limit_key, f.priority, f.due_at, f.id
 FROM {{texts:subqueues}} CROSS JOIN {{job}} f ON f.id IN (
   SELECT j.id FROM {_KEYED_JOBS}
     AND j.share = json_extract(s.value, '$[0]') AND j.limit_key = json_extract(s.value, '$[1]')
-    AND j.priority = %(priority)s AND j.due_at <= %(now)s AND {_IS_CLAIMABLE}
+    AND j.priority = %(priority)s AND j.due_at BETWEEN %(since)s AND %(now)s AND {_IS_CLAIMABLE}
   ORDER BY j.due_at, j.id LIMIT %(limit)s)
 UNION ALL
 SELECT * FROM (
   SELECT {_COLUMNS} FROM {PLAIN_JOBS} AND j.queue = %(queue)s
-    AND j.priority = %(priority)s AND j.due_at <= %(now)s AND {_IS_CLAIMABLE}
+    AND j.priority = %(priority)s AND j.due_at BETWEEN %(since)s AND %(now)s AND {_IS_CLAIMABLE}
   ORDER BY j.due_at, j.id LIMIT %(limit)s) plain WHERE %(has_plain)s
 """,  # noqa: S608 - constants
     stepwise=_read_jobs_in_steps,
@@ -248,24 +249,27 @@ SELECT * FROM (
 
 def read_jobs(
     session: Session,
-    claimable: Mapping[str, object],
+    request: ClaimRequest,
     subqueues: Sequence[Subqueue],
     *,
     limit: int,
+    now: datetime,
 ) -> dict[Subqueue, list[JobPosition]]:
     """Return the first claimable jobs of each subqueue; see ``ClaimTables.read_jobs``."""
     queue, priority, _share, _key = subqueues[0]
     keyed = [(each.share, each.key) for each in subqueues if each.key is not None]
+    starts = [find_start(session, request, each) for each in subqueues]
     parameters = {
         "queue": queue,
         "priority": priority,
         "subqueues": keyed,
         "shares": [each.share for each in subqueues],
         "keys": [each.key for each in subqueues],
-        **floor_parameters(map(session.get_state(Floors).of_subqueue, subqueues)),
+        **floor_parameters(starts),
+        "since": min(starts).due_at,  # Only PostgreSQL takes a start for each subqueue.
         "has_plain": len(keyed) < len(subqueues),
         "limit": limit,
-        **claimable,
+        **claimable_parameters(session, request, now=now),
     }
     by_subqueue: dict[Subqueue, list[JobPosition]] = {}
     for job in session.executor.fetch(SELECT_CLAIMABLE_JOBS, parameters):

@@ -26,6 +26,7 @@ from backwave_django.store.claim.buckets import save_buckets
 from backwave_django.store.claim.fast_path import FastPathCache
 from backwave_django.store.claim.floors import Floors
 from backwave_django.store.claim.housekeeping import HousekeepingMeter
+from backwave_django.store.claim.passing import remember_reads
 from backwave_django.store.claim.paused_types import PausedJobTypeCache, park_paused_jobs
 from backwave_django.store.claim.subqueues import (
     LIST_SHARES,
@@ -165,7 +166,11 @@ class SqlClaimTables(ClaimTables):
         self, subqueues: Sequence[Subqueue], *, limit: int
     ) -> Mapping[Subqueue, Sequence[JobPosition]]:
         """Return the first claimable jobs of each subqueue."""
-        jobs = read_jobs(self._session, self._claimable, subqueues, limit=limit)
+        now = self._now
+        with remember_reads(self._session, self._request, now=now) as reached:
+            jobs = read_jobs(self._session, self._request, subqueues, limit=limit, now=now)
+            for each in subqueues:
+                reached[each] = jobs[each][0].due_at if each in jobs else now
         floors = self._session.get_state(Floors)
         tuning = self._session.tuning
         if floors.queues:
@@ -261,7 +266,12 @@ class SqlClaimTables(ClaimTables):
     ) -> Mapping[Subqueue, Sequence[LeasedJob]]:
         """Lease the first claimable jobs of each subqueue."""
         session = self._session
-        leased = session.database.lease(session, self._request, counts, limit=limit, now=self._now)
+        now = self._now
+        with remember_reads(session, self._request, now=now) as reached:
+            leased = session.database.lease(session, self._request, counts, limit=limit, now=now)
+            if not leased:
+                reached.update(dict.fromkeys(counts, now))
+            reached.update({subqueue: jobs[-1].due_at for subqueue, jobs in leased.items()})
         for jobs in leased.values():
             (self._uncommitted if self._has_begun else self.committed).extend(jobs)
         return leased
@@ -275,7 +285,14 @@ class SqlClaimTables(ClaimTables):
         session = self._session
         request = self._request
         now = self._now
-        jobs = session.database.lease_unlimited(session, request, subqueues, limit=limit, now=now)
+        with remember_reads(session, request, now=now) as reached:
+            jobs = session.database.lease_unlimited(
+                session, request, subqueues, limit=limit, now=now
+            )
+            if len(jobs) < limit:
+                reached.update(dict.fromkeys(subqueues, now))
+            else:
+                reached.update({Subqueue(job.queue, job.priority): job.due_at for job in jobs})
         self.committed += jobs
         return jobs
 

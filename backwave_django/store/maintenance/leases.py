@@ -37,12 +37,13 @@ class LeaseRow(NamedTuple):
     log: str | None
     stack: str | None
     sampled_at: datetime | None
+    leader: UUID | None
 
 
 SELECT_LEASES_SQL: Final = (
     "SELECT l.id, l.job_id, l.acquired_at, l.retry, l.queue, l.pump_id, l.trial,"
     " l.progress_done, l.progress_total, l.progress_message, l.progress_data, l.pending_timeout,"
-    " l.log, l.stack, l.sampled_at FROM {lease} l"
+    " l.log, l.stack, l.sampled_at, l.leader FROM {lease} l"
 )
 SELECT_LEASES_OF_PUMPS: Final = Statement(
     SELECT_LEASES_SQL + " WHERE l.pump_id {any:pumps} ORDER BY l.expires_at, l.job_id", LeaseRow
@@ -78,5 +79,6 @@ def build_outcome(
         kind=kind,
         started_at=lease.acquired_at,
         finished_at=now,
+        leader=lease.leader,
         **next_state._asdict(),
     )

@@ -11,6 +11,7 @@ from backwave_django.store.job_deletion import delete_jobs, find_deletable_jobs
 from backwave_django.store.job_locks import LockedJob, lock_jobs
 from backwave_django.store.operators.audit import audited_transaction
 from backwave_django.store.operators.jobs import action_result_for_state, order_results_by_job
+from backwave_django.store.operators.shared_calls import clear_shared_calls
 from backwave_django.store.sql.deadlocks import retry_after_deadlock
 from backwave_django.store.sql.session import Session
 
@@ -35,6 +36,7 @@ def delete(
                 audit.add_entry("delete", ("job", str(job_id)), before, {}, result.result)
             elif actor.part_of is None:  # In a bulk action, that action's own entry counts the job.
                 audit.add_entry("delete", ("job", ""), {}, {}, result.result)
+        clear_shared_calls(session, list(deletable_ids))
         delete_jobs(session, unneeded)
     return order_results_by_job(job_ids, results)
 

@@ -37,6 +37,7 @@ from backwave_django.store.claim.freed_slots import free_slots_of_requeued_jobs
 from backwave_django.store.enqueue.dependencies import read_job_states, set_edges_settled
 from backwave_django.store.enqueue.lines import move_to_end_of_line
 from backwave_django.store.hints import announce_due_jobs
+from backwave_django.store.item_records import revive_items
 from backwave_django.store.job_locks import LockedJob, lock_jobs
 from backwave_django.store.operators.audit import AuditLogBuffer, audited_transaction
 from backwave_django.store.operators.descendants import (
@@ -49,8 +50,8 @@ from backwave_django.store.operators.jobs import (
     refusal_for_state,
 )
 from backwave_django.store.operators.steps import (
-    delete_all_checkpoints,
     delete_checkpoints_from_step,
+    delete_saved_progress,
     find_requeue_from_step_error,
 )
 from backwave_django.store.repeats import find_jobs_already_done
@@ -238,6 +239,7 @@ class Requeuer(Struct):
         if self._requeued:
             self.session.executor.execute(_SETTLE_GATHER_DEPENDENCIES, {"jobs": self._requeued})
             free_slots_of_requeued_jobs(self.session, self._requeued)
+            revive_items(self.session, self._requeued)
             if registry.source is not None:  # Celery's tasks lose their stored failures.
                 registry.source.forget_failures(self._requeued)
         self._pending_job_rows = []
@@ -281,7 +283,7 @@ def requeue(
             job_id for job_id, result in results.items() if result.result is ActionResult.DONE
         ]
         if from_beginning:
-            delete_all_checkpoints(session, requeued)
+            delete_saved_progress(session, requeued)
         elif from_step is not None:
             for job_id in requeued:
                 delete_checkpoints_from_step(session, job_id, from_step)

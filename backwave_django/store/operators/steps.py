@@ -35,6 +35,7 @@ from backwave_django.core.lifecycle.job import to_stored_version
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.store.checkpoints import read_checkpoints, read_waits
 from backwave_django.store.hints import announce_due_jobs
+from backwave_django.store.item_records import forget_items
 from backwave_django.store.job_locks import LockedJob, lock_jobs
 from backwave_django.store.operators.audit import audited_transaction
 from backwave_django.store.operators.jobs import UPDATE_DUE_TIME, job_gone_result, refusal_for_state
@@ -233,10 +234,11 @@ def _delete_unused_gather_snapshots(session: Session, job_id: UUID) -> None:
             )
 
 
-def delete_all_checkpoints(session: Session, job_ids: Sequence[UUID]) -> None:
-    """Delete the checkpoints that these jobs have saved. Their events stay."""
+def delete_saved_progress(session: Session, job_ids: Sequence[UUID]) -> None:
+    """Delete the checkpoints of these jobs, and the records of their items. Their events stay."""
     if job_ids:
         session.executor.execute(_DELETE_ALL_CHECKPOINTS, {"jobs": list(job_ids)})
+        forget_items(session, job_ids)
 
 
 def find_events_ahead(session: Session, job_id: UUID) -> list[str]:

@@ -60,7 +60,7 @@ from backwave_django.store.job_columns import COPIED_COLUMNS_SQL, CopiedJobRow
 from backwave_django.store.job_locks import LockedJob, lock_jobs, take_write_lock
 from backwave_django.store.operators.audit import audited_transaction
 from backwave_django.store.operators.requeue import Requeuer, read_parent_edges, sort_by_unique_key
-from backwave_django.store.operators.steps import delete_all_checkpoints
+from backwave_django.store.operators.steps import delete_saved_progress
 from backwave_django.store.parts import Part, find_parts
 from backwave_django.store.repeats import find_jobs_already_done
 from backwave_django.store.sql.deadlocks import retry_after_deadlock
@@ -399,7 +399,7 @@ def _requeue_failed_jobs(
         [job_id for job_id in chosen if jobs[job_id].cause is not Cause.SUCCEEDED]
     )
     afresh = select_jobs_losing_checkpoints(chosen, members, all_edges, scope=scope)
-    delete_all_checkpoints(session, sorted(chosen) if from_beginning else afresh)
+    delete_saved_progress(session, sorted(chosen) if from_beginning else afresh)
     due = (jobs[job_id] for job_id in chosen if states[job_id] is JobState.SCHEDULED)
     announce_due_jobs(session, [(job.queue, -job.priority) for job in due])
     return action.build_result(ActionResult.DONE, detail, jobs=sorted(chosen))

@@ -83,6 +83,7 @@ UPDATE {job}{index:PRIMARY} SET state = %(state)s, cause = %(cause)s,
   due_at = COALESCE(%(next_due)s, due_at), terminal_at = %(terminal_at)s,
   unique_live = CASE WHEN %(terminal_at)s IS NULL THEN unique_live ELSE NULL END,
   output = COALESCE(%(output)s, CASE WHEN %(state)s <> 'succeeded' THEN output END),
+  item_record = CASE WHEN %(state)s <> 'succeeded' THEN item_record END,
   progress = COALESCE(%(progress)s, progress), tags = {json:tags},
   unroutable_since = %(unroutable_since)s,
   fingerprint = CASE WHEN %(kind)s IN {failing} THEN COALESCE(NULLIF(%(fingerprint)s, ''), %(kind)s)

@@ -41,7 +41,7 @@ from backwave_django.store.endings.settling import settle_dependents
 from backwave_django.store.endings.waits import update_snoozed_jobs_from_waits
 from backwave_django.store.job_locks import lock_job_ids
 from backwave_django.store.lease_locks import LOCK_LEASES
-from backwave_django.store.report.batch_keys import save_batch_keys
+from backwave_django.store.report.batches import save_batch_changes
 from backwave_django.store.report.closed_jobs import stop_jobs
 from backwave_django.store.report.holds import save_holds
 from backwave_django.store.report.next_calls import save_next_calls
@@ -158,7 +158,11 @@ def _record_outcomes_and_follow_ups(
     has_follow_ups = (
         snoozed
         or any(
-            item.holds or item.next_call or item.is_owner_closed or item.batch_key
+            item.holds
+            or item.next_call
+            or item.is_owner_closed
+            or item.batch_key
+            or item.item_record
             for item in outcomes
         )
         or may_need_follow_ups(session, outcomes)
@@ -173,7 +177,7 @@ def _record_outcomes_and_follow_ups(
             if result.reported.verdict is ReportStatus.APPLIED
         ]
         save_holds(session, applied)
-        save_batch_keys(session, applied)
+        save_batch_changes(session, applied)
         # This must precede ``save_next_calls``, which replaces the payload. The secrets to mask in
         # an observer's event are those of the old one.
         follow_up_outcomes(session, outcomes, results)

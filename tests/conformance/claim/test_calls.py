@@ -1,7 +1,11 @@
 """Calls: a claim merges the jobs of a batch, and leases the followers of each leader."""
 
+import json
+
 import pytest
 
+from backwave_django.core.lifecycle.batches import MAX_CALL_BYTES
+from backwave_django.core.lifecycle.items import FailedItems, ItemRecord
 from backwave_django.core.lifecycle.job import Debounce, EdgeMode, IfDuplicate
 from backwave_django.core.lifecycle.outcomes import ReportStatus
 from backwave_django.core.limits.keys import LimitSpec
@@ -15,6 +19,7 @@ from tests.support.builders import (
     T0,
     claim_request,
     failed,
+    gave_up,
     make_declared_limits,
     new_job,
     released,
@@ -191,3 +196,34 @@ def test_dependent_waits_for_its_batch_once_its_parent_has_ended(store, options,
     if wait:
         assert calls_of(claim(store, now=ended_at + wait / 2)) == []
     assert calls_of(claim(store, now=ended_at + wait)) == [(2,)]
+
+
+def test_size_of_a_call_counts_bytes(store):
+    payload = json.dumps({"args": [["€" * 80_000]], "kwargs": {}}, ensure_ascii=False)
+    store.enqueue(items(20, payload=payload))
+    (leader,) = claim(store, limit=1, size=20).jobs
+    assert len(leader.jobs) == MAX_CALL_BYTES // len(payload.encode()) == 17
+
+
+def test_record_of_items_lasts_until_a_success_and_a_requeue_revives_them(store, observe):
+    gone = FailedItems((1,), "GiveUp", "no such device ✗", "f00d", has_given_up=True)
+    record = ItemRecord("x", 3, (0,), (gone,))
+    store.enqueue([item(1, batch_items=3)])
+    (job,) = claim(store).jobs
+    store.report([released(job)._replace(item_record=record)], now=T0)
+    (job,) = claim(store).jobs
+    assert ItemRecord.decode(job.item_record) == record
+    store.report([gave_up(job)], now=T0)
+    store.requeue([uid(1)], actor=ACTOR, now=T0)
+    (job,) = claim(store).jobs
+    assert ItemRecord.decode(job.item_record) == record.revived()
+    store.report([succeeded(job)], now=T0)
+    assert observe().jobs[uid(1)]["item_record"] is None
+
+
+def test_requeue_from_the_beginning_forgets_the_done_items(store):
+    store.enqueue([item(1, batch_items=3)])
+    (job,) = claim(store).jobs
+    store.report([gave_up(job)._replace(item_record=ItemRecord("x", 3, (0,)))], now=T0)
+    store.requeue([uid(1)], actor=ACTOR, now=T0, from_beginning=True)
+    assert claim(store).jobs[0].item_record is None

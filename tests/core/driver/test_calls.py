@@ -195,15 +195,18 @@ def test_judge_forgets_the_oldest_key():
     assert {each.kind for each in fail(judge, call(5, 6, 7))} == {"released"}
 
 
-def test_items_that_failed_have_their_own_outcomes():
+def test_jobs_that_keep_a_call_from_being_made_have_their_own_outcomes():
+    undecodable = e.AttemptUndecodable(lease_id=d.lease(1), started_at=d.T0, failure=d.FAILURE)
     stranger = e.AttemptReleased(lease_id=d.lease(3), started_at=d.T0)
-    event = e.AttemptSucceeded(
-        d.lease(1), d.T0, d.T0, own_ends=(d.attempt_failed(1, gave_up=True), stranger)
+    event = e.AttemptReleased(
+        lease_id=d.lease(1), started_at=d.T0, own_ends=(undecodable, stranger)
     )
-    outcomes = CallJudge().decide(call(1, 2, 3), d.success(1), event)
+    leader = call(1, 2, 3)
+    outcome = decide_outcome(event, job=leader, signalled=None, now=d.T0)
+    outcomes = CallJudge().decide(leader, outcome, event)
     assert [(each.job_id.int, each.state, each.batch_key) for each in outcomes] == [
-        (1, "dead_lettered", None),
-        (2, "succeeded", None),
+        (1, "quarantined", None),
+        (2, "scheduled", None),
         (3, "scheduled", "0:a:1"),
     ]
 
@@ -219,7 +222,7 @@ def test_requested_retry_applies_to_all_jobs(numbers):
 def test_claims_leave_room_for_full_calls_and_then_pass_over_batches():
     budget = FollowerBudget()
     assert budget.allow(50, held={}, sizes=SIZES) == Allowance(50, 4_000)
-    budget.record_result(claim_request(batch_sizes=SIZES), d.claimed(call(1, 2)).answer, now=d.T0)
+    budget.record_result(claim_request(batch_sizes=SIZES), d.claimed(call(1, 2)).answer)
     assert budget.allow(50, held={"shop.pack": 3_000}, sizes=SIZES) == Allowance(5, 1_000)
     assert budget.allow(50, held={"shop.pack": 3_900}, sizes=SIZES) == Allowance(
         50, 0, ("shop.pack",)
@@ -229,10 +232,10 @@ def test_claims_leave_room_for_full_calls_and_then_pass_over_batches():
 def test_full_pump_passes_over_only_the_types_that_have_used_their_reserve():
     budget, sizes = FollowerBudget(), {"shop.pack": 200, "shop.embed": 1_000}
     held = {"shop.embed": 3_996, "shop.pack": 796}
-    assert budget.allow(50, held=held, sizes=sizes) == Allowance(50, 1_000, ("shop.embed",))
+    assert budget.allow(50, held=held, sizes=sizes) == Allowance(50, 204, ("shop.embed",))
     request = claim_request(batch_sizes=sizes, passed_over=("shop.embed",))
-    for found, jobs in [(call(1, 2), 5), (d.job(3), 50)]:
-        budget.record_result(request, d.claimed(found).answer, now=d.T0)
+    for found, jobs in [(call(1, 2), 1), (d.job(3), 50)]:
+        budget.record_result(request, d.claimed(found).answer)
         assert budget.allow(50, held=held, sizes=sizes).jobs == jobs
     held["shop.pack"] += 199
     assert budget.allow(50, held=held, sizes=sizes) == Allowance(50, 0, tuple(sizes))
@@ -242,19 +245,25 @@ def test_claim_in_a_backlog_asks_for_as_many_jobs_as_the_last_has_brought_full_c
     budget, request = FollowerBudget(), claim_request(batch_sizes=SIZES)
     full = call(*range(1, 201))
     for calls, jobs in [((full, full), 2), ((full, d.job(201)), 10), ((full,), 1), ((), 10)]:
-        budget.record_result(request, d.claimed(*calls).answer, now=d.T0)
+        budget.record_result(request, d.claimed(*calls).answer)
         assert budget.allow(10, held={}, sizes=SIZES).jobs == jobs
 
 
-def test_full_pump_looks_for_other_jobs_once_per_interval():
+def test_unused_type_with_large_batches_does_not_shrink_claims():
+    budget, sizes = FollowerBudget(), {"shop.pack": 200, "shop.embed": 1_000}
+    budget.record_result(claim_request(batch_sizes=sizes), d.claimed(call(1, 2)).answer)
+    assert budget.allow(16, held={}, sizes=sizes).jobs == 16
+
+
+def test_full_pump_claims_a_plain_job_as_soon_as_it_hears_of_it():
     calls = [call(*range(first, first + 200)) for first in range(1, 4_000, 200)]
     pump = start(*calls, d.job(9_000, wire_name="shop.mail"))
     pump.send(d.attempt_succeeded(9_000), 1)
-    for hundredths in range(1, 50):
-        pump.send(e.JobsDueHinted(queue="default", priority=0, jobs=1), 1.1 + hundredths / 100)
-    pump.send(d.TICK, 2.5)
-    passing = [each for each in pump.sent(c.Claim) if each.request.passed_over]
-    assert len(passing) == 2
+    pump.send(d.TICK, 1.1)
+    before = len(pump.sent(c.Claim))
+    pump.send(e.JobsDueHinted(queue="default", priority=0, jobs=1), 1.3)
+    (claim,) = pump.sent(c.Claim)[before:]
+    assert claim.request.passed_over == ("shop.pack",)
 
 
 def test_snooze_gives_all_jobs_one_due_time():

@@ -56,6 +56,28 @@ def index(ids: list[int]):
     with open(os.environ["CALLS"], "a") as file:
         print(*ids, file=file)
 """
+ITEM_JOBS = """
+import os
+import backwave_django as backwave
+from keeper.settings import *
+
+@backwave.job("push", batch=backwave.Batch(12), retry=backwave.Retry(9, initial=0.01))
+def push(ids: list[int], ctx=backwave.context()):
+    for item in ids:
+        if (item + ctx.attempt) % 5 == 0 and ctx.attempt < 4:
+            ctx.fail(item, ValueError("try again"))
+            continue
+        with open(os.environ["CALLS"], "a") as file:
+            print(item, file=file)
+        if hasattr(ctx, "done"):
+            ctx.done(item)
+"""
+ENQUEUE_LISTS = """
+import django
+django.setup()
+from batch_jobs import push
+push.enqueue_many([([number, number + 1, number + 2],) for number in range(0, 600, 3)])
+"""
 ENQUEUE_ITEMS = """
 import django
 django.setup()
@@ -156,13 +178,38 @@ def test_old_processes_honour_a_restart_and_run_a_resumed_workflow(runner):
     assert Outcome.objects.filter(job_id=failed.pk).count() == 1
 
 
-def test_old_pump_runs_the_jobs_of_a_batch_alone_beside_a_new_one(runner, tmp_path):
+@pytest.fixture
+def calls(tmp_path):
+    return tmp_path / "calls"
+
+
+@pytest.fixture
+def start(runner, tmp_path, calls):
+    """Start Python with the code of a release, and the jobs in the test's ``batch_jobs.py``."""
+
     def start(code, *arguments):
         path = os.pathsep.join(map(str, (code, tmp_path, HERE / "project")))
         environ = {"PYTHONPATH": path, "DJANGO_SETTINGS_MODULE": "batch_jobs", "CALLS": str(calls)}
         return runner.start(sys.executable, "-P", *arguments, environ=environ)
 
-    calls = tmp_path / "calls"
+    return start
+
+
+def test_pump_without_records_of_items_loses_none_beside_a_new_one(runner, tmp_path, start, calls):
+    (tmp_path / "batch_jobs.py").write_text(ITEM_JOBS)
+    old = unpack("2.2.0")
+    assert start(ROOT, "-c", ENQUEUE_LISTS).wait() == 0
+    # Each release goes on with jobs that the other has begun, and then both run.
+    for code in (ROOT, old):
+        assert start(code, "-m", "django", "runpumps", "--once").wait() == 0
+    assert Job.objects.exclude(item_record=None).exists()
+    for code in (old, ROOT):
+        start(code, "-m", "django", "runpumps")
+    runner.until(lambda: succeeded() == 200)
+    assert set(map(int, calls.read_text().split())) == set(range(600))
+
+
+def test_old_pump_runs_the_jobs_of_a_batch_alone_beside_a_new_one(runner, tmp_path, start, calls):
     (tmp_path / "batch_jobs.py").write_text(BATCH_JOBS)
     old = unpack("2.1.0")  # This is the last release without batches.
     pumps = [start(code, "-m", "django", "runpumps") for code in (old, ROOT)]

@@ -9,10 +9,10 @@ import backwave_django as backwave
 from backwave_django import operations
 from backwave_django.models import Job
 from backwave_django.testing import Harness
-from testproject.shop import scenes
+from testproject.shop import scenes, search
 from testproject.shop.generate_orders import CSV_PATH
 from testproject.shop.jobs import approve_and_ship, charge, send_receipt, ship
-from testproject.shop.models import Invoice, Order, Payment
+from testproject.shop.models import Invoice, Order, OrderLine, Payment
 from testproject.shop.order_file import read_orders
 from testproject.shop.orders import take_in
 from testproject.shop.tally import effects
@@ -24,6 +24,7 @@ pytestmark = pytest.mark.django_db
 @pytest.fixture(autouse=True)
 def _place(settings, tmp_path):
     settings.INVOICE_DIR = tmp_path / "invoices"
+    settings.VAR_DIR = tmp_path
 
 
 @pytest.fixture
@@ -171,4 +172,16 @@ def test_lines_of_many_orders_reach_the_search_in_one_call_and_one_is_rejected()
         assert harness.run_until_idle() == 1
     (rejected,) = backwave.find_jobs(state="dead_lettered")
     assert "the quantity 1440" in rejected.history().attempts[0].failure.message
-    assert "search    12 order lines in 1 call" in effects()
+    assert "search    12 order lines in 1 request" in effects()
+
+
+def test_each_line_arrives_once_although_the_search_answers_429_in_the_middle_of_a_call():
+    with Harness() as harness:
+        call_command("import_orders", orders=160)
+        Job.objects.exclude(wire_name="shop.index_lines").delete()
+        harness.advance(minutes=1)
+    requests = search.read_requests()
+    assert requests.index(None) == 6  # The second call has made two of its four requests.
+    indexed = [line_id for line_ids in requests for line_id in line_ids or ()]
+    assert sorted(indexed) == sorted(OrderLine.objects.values_list("pk", flat=True))
+    assert set(Job.objects.values_list("state", "spent")) == {("succeeded", 0)}

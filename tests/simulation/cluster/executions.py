@@ -3,6 +3,7 @@
 from copy import replace
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
+from functools import partial
 from typing import TYPE_CHECKING
 
 from backwave_django.core.driver import events as e
@@ -11,6 +12,7 @@ from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.outcomes import Failure, UnroutableReason
 from backwave_django.core.limits.holds import HoldRequest
 from backwave_django.core.limits.keys import job_limit_keys
+from tests.simulation.cluster.item_reports import Item, build_call_report
 from tests.simulation.plans import Behaviour, JobPlan
 
 if TYPE_CHECKING:
@@ -63,9 +65,9 @@ class Execution:
     has_own_process: bool = False
     #: The virtual time at which it starts, if it is held back.
     held_until: float | None = None
-    #: In a call: the job whose behaviour it has, and those whose items it fails if it returns.
+    #: In a call: the job whose behaviour it has, and the items that it gets.
     culprit: LeasedJob | None = None
-    rejected: list[LeasedJob] = field(default_factory=list)
+    items: list[Item] = field(default_factory=list)
 
     @property
     def is_finalizing(self) -> bool:
@@ -88,12 +90,18 @@ class Execution:
 
     def build_end_event(self, *, now: datetime) -> e.ReportableAttemptEnd:
         """Return the event that the worker puts into the inbox when the function ends."""
+        event = self._build_end_of_call(now=now)
+        if not (self.items and self.has_started and isinstance(event, e.EVENTS_WITH_ITEMS)):
+            return event
+        build_error = partial(self._build_other_end_event, now=now)
+        report = build_call_report(self.job, self.items, build_error=build_error, now=now)
+        return replace(event, items=report)
+
+    def _build_end_of_call(self, *, now: datetime) -> e.ReportableAttemptEnd:
         lease_id = self.job.lease_id
         kind = "cancel" if self.has_started and self.ends_on_request else self.kind
         if kind == "return":
-            ends = tuple(self._end_alone(job, "give up", now=now) for job in self.rejected)
-            output = f'"{self.job.run}"'
-            return e.AttemptSucceeded(lease_id, self.started_at, now, output, "{}", own_ends=ends)
+            return e.AttemptSucceeded(lease_id, self.started_at, now, f'"{self.job.run}"', "{}")
         if self.job.followers and not self.has_started:
             ends = (self._end_alone(self.culprit, kind, now=now),)
             return e.AttemptReleased(lease_id=lease_id, started_at=self.started_at, own_ends=ends)

@@ -19,6 +19,7 @@ from backwave_django.core.lifecycle.retries import Retry, RetryPolicies
 from backwave_django.core.limits.keys import DeclaredLimits, LimitSpec, LimitTable
 from tests.simulation.cluster import checkpoints
 from tests.simulation.cluster.executions import Execution, behaviour_for_run
+from tests.simulation.cluster.item_reports import list_items
 from tests.simulation.cluster.permits import UncalledAttempts
 from tests.simulation.cluster.round_trips import RoundTrip, StoreRequest
 from tests.simulation.cluster.throttling import (
@@ -463,7 +464,7 @@ class Node:
             world.time + seconds,
             has_own_process=has_own_process,
             culprit=culprit,
-            rejected=calls.list_rejected_jobs(world.plan, job),
+            items=list_items(world.plan, job),
         )
         if has_own_process:
             self._inbox.append(e.AttemptBegan(lease_id=job.lease_id))

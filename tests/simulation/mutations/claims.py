@@ -53,9 +53,21 @@ CLAIMS = (
     ),
     Mutation(
         "a shared call gives up for all its jobs",
-        "driver.call_outcomes:CallJudge.decide",
-        "self._narrow_down(call, outcome)",
-        "repeat_for_each_job(call, outcome)",
+        "driver.call_outcomes:CallJudge._share_outcome",
+        "self._narrow_down(call, jobs, outcome)",
+        "_repeat(call, jobs, outcome)",
+    ),
+    Mutation(
+        "done items are forgotten",
+        "driver.item_outcomes:combine_fates",
+        "record if record.count > 1 else None",
+        "None",
+    ),
+    Mutation(
+        "items that gave up count as done",
+        "driver.item_outcomes:_end",
+        "not record.given_up",
+        "True",
     ),
     Mutation(
         "a call takes jobs of any key",

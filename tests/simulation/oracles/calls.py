@@ -6,7 +6,7 @@ from random import Random  # noqa: TID251 - the type of what is passed in
 from typing import TYPE_CHECKING
 from zlib import crc32
 
-from backwave_django.core.lifecycle.job import LeasedJob, NewJob
+from backwave_django.core.lifecycle.job import NewJob
 from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.core.limits.kept import has_slot_request
 from tests.simulation.oracles.invariants import invariant
@@ -37,18 +37,12 @@ def with_batch_key(plan: Plan, number: int, job: NewJob) -> NewJob:
         return job
     wait = 500 * (job.wire_name == "twice")
     key = f"{wait}:{crc32(repr(_merge_key(job)).encode())}"
-    return replace(job, batch_key=key, batch_items=1 + (plan.roll("items", number) < 0.2))
+    return replace(job, batch_key=key, batch_items=3 if plan.roll("items", number) < 0.3 else 1)
 
 
 def behaviour_of_call(behaviours: list[Behaviour]) -> Behaviour:
     """Return what a call does whose jobs would do this alone. One bad item spoils it."""
     return next((each for each in behaviours if each[0] != "return"), behaviours[0])
-
-
-def list_rejected_jobs(plan: Plan, call: LeasedJob) -> list[LeasedJob]:
-    """Return the jobs whose items a call fails, if it returns."""
-    jobs = call.jobs if call.batch_key else ()
-    return [job for job in jobs if plan.roll("rejected", job.job_id.int, job.run) < 0.1]
 
 
 def _merge_key(job: NewJob) -> tuple[object, ...]:

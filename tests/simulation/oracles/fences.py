@@ -65,7 +65,8 @@ def outcomes_match_function_results(step: Step) -> Iterator[str]:
     """A recorded outcome is either what the function did, or says that this is unknown."""
     for lease in step.leases_before.values():
         rows = [row for row in step.rows(lease.job_id) if row.run == lease.run]
-        possible_kinds = step.observer.possible_outcomes.get(lease.id)
+        late_kinds = step.observer.late_outcomes.get(lease.id)
+        possible_kinds = step.observer.possible_outcomes.get(lease.id, late_kinds)
         for row in rows:
             if row.kind not in OUTCOMES_WITHOUT_FUNCTION_RESULT and (
                 possible_kinds is None or row.kind not in possible_kinds

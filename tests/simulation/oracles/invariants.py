@@ -11,6 +11,7 @@ from backwave_django.core.lifecycle.outcomes import ATTEMPT_USING_KINDS, Outcome
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, Cause, JobState
 from backwave_django.core.limits.keys import job_limit_keys, queue_key
 from tests.simulation.cluster.executions import FAILURE_OUTPUT_PREFIX
+from tests.simulation.oracles.steps import snapshot_settings
 
 if TYPE_CHECKING:
     from tests.simulation.oracles.steps import Step
@@ -74,6 +75,8 @@ ALLOWED_TRANSITIONS["restart workflow"] = {
 #: Steps that may take a job out of a terminal state.
 REVIVING_STEPS = {"requeue", "retry workflow"}
 
+#: These steps are audited only if they change something.
+SETTING_STEPS = {"queue limit", "key limit", "pattern limit", "queue rate", "key rate", "window"}
 AUDITED_STEPS = {
     "cancel",
     "requeue",
@@ -82,12 +85,6 @@ AUDITED_STEPS = {
     "pause",
     "pause type",
     "resume type",
-    "queue limit",
-    "key limit",
-    "queue rate",
-    "key rate",
-    "window",
-    "pattern limit",
     "drain",
     "pause schedule",
     "resume schedule",
@@ -404,6 +401,8 @@ def keys_have_one_live_holder(step: Step) -> Iterator[str]:
 @invariant("audit-complete")
 def operator_actions_are_audited(step: Step) -> Iterator[str]:
     expected = 1 if step.kind in AUDITED_STEPS else 0
+    if step.kind in SETTING_STEPS:
+        expected = int(snapshot_settings(step.tables) != step.settings_before)
     if step.kind == "requeue":
         expected += sum(len(answer.dependents) for answer in step.answer)
     if len(step.tables.actions) - step.actions_before != expected:
@@ -439,5 +438,8 @@ def requeues_restore_dependents(step: Step) -> Iterator[str]:
 def return_values_belong_to_successes(step: Step) -> Iterator[str]:
     for job_id, _, after in step.changed:
         returned = after.output is not None and FAILURE_OUTPUT_PREFIX not in after.output
-        if returned != (after.state is JobState.SUCCEEDED):
+        has_succeeded = after.state is JobState.SUCCEEDED
+        # A job of a batch also succeeds if its items are done, although its call has not returned.
+        needs_none = has_succeeded and step.tables.jobs[job_id].new.batch_key
+        if returned != has_succeeded and not needs_none:
             yield f"job {job_id.int} is {after.state} with the output {after.output}"

@@ -23,6 +23,7 @@ from tests.simulation.oracles import (
     crashes,
     deploys,
     fences,
+    items,
     owners,
     rates,
     reactions,
@@ -34,7 +35,7 @@ from tests.simulation.oracles import invariants as oracles
 from tests.simulation.oracles.claims import check_claim
 from tests.simulation.oracles.invariants import ORACLES, InvariantViolated
 from tests.simulation.oracles.node_checks import NodeChecker
-from tests.simulation.oracles.steps import Step, snapshot_edges, snapshot_jobs
+from tests.simulation.oracles.steps import Step, snapshot_edges, snapshot_jobs, snapshot_settings
 from tests.support.builders import load_checkpoint
 from tests.support.memory_store.rows import LeaseRow
 
@@ -100,6 +101,7 @@ ORACLE_MODULES = (
     reactions,
     atomicity,
     calls,
+    items,
     crashes,
     deploys,
     repeats,
@@ -121,6 +123,8 @@ class RunObserver:
         self.enqueued_runs: set[tuple[str, datetime | None]] = set()
         #: For each lease whose function has ended, the outcome kinds that match its end.
         self.possible_outcomes: dict[UUID, set[OutcomeKind]] = {}
+        #: The same for a call that has ended too late. Only its reports on items count.
+        self.late_outcomes: dict[UUID, set[OutcomeKind]] = {}
         #: The leases of the jobs of shared calls, unless their own items have failed.
         self.blameless_leases: set[UUID] = set()
         #: The runs in which a job function began.
@@ -142,6 +146,7 @@ class RunObserver:
         self._charges: dict[UUID, Any] = {}
         self.strict_calls = rates.StrictCalls()
         self.closings = owners.Closings()
+        self.items = items.ItemLedger()
         self.transitions: Counter[tuple[str, str, str]] = Counter()
 
     def require(self, invariant: str, condition: object, detail: str) -> None:
@@ -166,6 +171,7 @@ class RunObserver:
             {lease.id: copy(lease) for lease in tables.leases.values()} if may_end_leases else {}
         )
         skipped_edges = tables.skipped_edges
+        settings = snapshot_settings(tables) if kind in oracles.SETTING_STEPS else {}
         answer = call()
         if node is not None and tables.skipped_edges > skipped_edges:
             self._world.record_situation("early sweep for a skipped child")
@@ -190,8 +196,10 @@ class RunObserver:
             edges_before=self._edges,
             edges=snapshot_edges(tables),
             actions_before=self._action_count,
+            settings_before=settings,
         )
         self.closings.record(step)
+        self.items.record_step(step)
         self._check_step(step)
         self._job_snapshots, self._edges, self._action_count = (
             step.after,
@@ -290,6 +298,8 @@ class RunObserver:
             f"{node} runs {execution.job}",
         )
         if execution.has_started:
+            repeated = self.items.find_repeated(execution)
+            self.require("done-item-never-repeated", not repeated, f"{node} runs {repeated}")
             self.uncalled_charges.subtract(self._charges.pop(execution.job.lease_id, ()))
             keys = set(queue_and_limit_keys(execution.job.queue, execution.job.limit_key))
             if is_throttling(execution.job):
@@ -344,7 +354,27 @@ class RunObserver:
         for job in () if execution.discarded else execution.job.jobs:
             end = own_ends.get(job.lease_id, event)
             self.possible_outcomes[job.lease_id] = OUTCOME_KINDS_BY_EVENT[type(end)]
+        self._allow_outcomes_of_items(execution, event)
+        self.items.record_end(execution, event)
         self.at_most_once_starts.record_end(execution, event)
+
+    def _allow_outcomes_of_items(self, execution: Execution, event: e.ReportableAttemptEnd) -> None:
+        """A job may also end as the function has reported its items, even after a timeout."""
+        report = getattr(event, "items", None)
+        for job in report.jobs if report else ():
+            kinds = set()
+            for failed in job.failed:
+                kinds |= OUTCOME_KINDS_BY_EVENT[type(report.errors[failed.error])]
+            if job.record.given_up:
+                kinds.add(OutcomeKind.GAVE_UP)
+            if kinds:
+                self.blameless_leases.discard(job.lease_id)
+            elif not job.unreported:
+                kinds.add(OutcomeKind.SUCCEEDED)
+            if execution.discarded:
+                self.late_outcomes[job.lease_id] = kinds
+            else:
+                self.possible_outcomes[job.lease_id] = self.possible_outcomes[job.lease_id] | kinds
 
     # The end
 

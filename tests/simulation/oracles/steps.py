@@ -68,6 +68,12 @@ def snapshot_edges(tables: Tables) -> Edges:
     }
 
 
+def snapshot_settings(tables: Tables) -> dict[tuple[str, str], object]:
+    """Return the limits and time windows that operators have set."""
+    windows = {("window", name): row.window for name, row in tables.queues.items() if row.window}
+    return windows | {("limit", key): limit for key, limit in tables.limits.items()}
+
+
 @dataclass(kw_only=True)
 class Step:
     """The effect of one call to the store.
@@ -88,6 +94,7 @@ class Step:
     edges_before: Edges
     edges: Edges
     actions_before: int
+    settings_before: dict[tuple[str, str], object]
     changed: list[tuple[UUID, JobSnapshot | None, JobSnapshot]] = field(init=False)
 
     def __post_init__(self) -> None:

@@ -55,6 +55,7 @@ applied AS (
   unique_live = CASE WHEN v.ended THEN NULL ELSE j.unique_live END,
   output = CASE WHEN v.final = 'succeeded' THEN v.output ELSE COALESCE(v.output, j.output) END,
   tags = CASE WHEN v.tags IS NULL THEN j.tags ELSE j.tags || v.tags::jsonb END,
+  item_record = CASE WHEN v.final <> 'succeeded' THEN j.item_record END,
   progress = COALESCE(v.progress, j.progress), unroutable_since = v.unroutable_since,
   fingerprint = CASE WHEN v.is_failure THEN COALESCE(NULLIF(v.fingerprint, ''), v.kind)
     WHEN v.kind = 'released' THEN COALESCE(v.fingerprint, j.fingerprint) END,

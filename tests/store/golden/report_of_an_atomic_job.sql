@@ -19,6 +19,7 @@ applied AS (
   unique_live = CASE WHEN true THEN NULL ELSE j.unique_live END,
   output = CASE WHEN 'succeeded'::text = 'succeeded' THEN %(output)s::text ELSE COALESCE(%(output)s::text, j.output) END,
   tags = CASE WHEN %(tags)s::text IS NULL THEN j.tags ELSE j.tags || %(tags)s::text::jsonb END,
+  item_record = CASE WHEN 'succeeded'::text <> 'succeeded' THEN j.item_record END,
   progress = COALESCE(%(progress)s::text, j.progress), unroutable_since = NULL::timestamptz,
   fingerprint = CASE WHEN False THEN COALESCE(NULLIF(NULL, ''), 'succeeded'::text)
     WHEN 'succeeded'::text = 'released' THEN COALESCE(NULL, j.fingerprint) END,

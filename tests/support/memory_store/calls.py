@@ -25,7 +25,9 @@ class MemoryCallTables:
             scheduled = self._tables.by_state[JobState.SCHEDULED].values()
             candidates = [job for job in scheduled if self._may_follow(job, call)]
             for job in sorted(candidates, key=lambda job: (job.due_at, job.id)):
-                if not call.try_make_room(items=job.new.batch_items, size=len(job.new.payload)):
+                if not call.try_make_room(
+                    items=job.new.batch_items, size=len(job.new.payload.encode())
+                ):
                     break
                 job.due_at = min(job.due_at, self._now)
                 follower = self._lease(job)

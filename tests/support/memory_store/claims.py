@@ -389,4 +389,5 @@ def _build_leased_job(tables: Tables, job: JobRow, lease: LeaseRow) -> LeasedJob
         is_owner_closed=tables.is_owner_closed(job),
         batch_key=job.new.batch_key,
         batch_items=job.new.batch_items,
+        item_record=job.item_record,
     )

@@ -395,6 +395,7 @@ class OperatorActions:
         job.lost = job.crashed = job.interrupted = job.blamed = 0
         job.spent, job.due_at, job.deadline, job.unroutable_since = 0, due_at, None, None
         job.output = job.progress = None
+        job.revive_items()
         return ActionResult.DONE, ""
 
     def _run_now(self, job: JobRow) -> tuple[ActionResult, str]:

@@ -98,8 +98,7 @@ def _record_outcome(
     job.retrying_since = outcome.retrying_since if outcome.uses_attempt else job.retrying_since
     clear_unroutable_if_started(job, outcome.kind)
     _save_holds(tables, outcome)
-    if outcome.batch_key is not None:
-        job.new = replace(job.new, batch_key=outcome.batch_key)
+    _save_batch_columns(job, outcome)
     if outage_key := find_awaited_outage(outcome.holds):
         tables.outcomes[job.id] = [
             dataclasses.replace(row, outage_key=outage_key) if row.run == job.run else row
@@ -115,6 +114,15 @@ def _record_outcome(
     if outcome.tags is not None:
         job.tags = json.dumps({**json.loads(job.tags), **json.loads(outcome.tags)})
     return ReportedOutcome(outcome.lease_id, ReportStatus.APPLIED, state)
+
+
+def _save_batch_columns(job: JobRow, outcome: Outcome) -> None:
+    if outcome.batch_key is not None:
+        job.new = replace(job.new, batch_key=outcome.batch_key)
+    if job.state is JobState.SUCCEEDED:
+        job.item_record = None
+    elif outcome.item_record is not None:
+        job.item_record = outcome.item_record.encode()
 
 
 def _save_holds(tables: Tables, outcome: Outcome) -> None:

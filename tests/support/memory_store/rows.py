@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, NamedTuple
 
+from backwave_django.core.lifecycle.items import ItemRecord
+
 if TYPE_CHECKING:
     from collections.abc import Mapping, Set
     from datetime import datetime
@@ -40,6 +42,7 @@ class JobRow:
     max_attempts: int | None = None
     output: str | None = None
     progress: str | None = None
+    item_record: str | None = None
     unroutable_since: datetime | None = None
     cause: Cause | None = None
     pending_parents: int = 0
@@ -53,6 +56,11 @@ class JobRow:
     def id(self) -> UUID:
         """The job's id."""
         return self.new.id
+
+    def revive_items(self) -> None:
+        """Let the items that have given up run again."""
+        record = ItemRecord.decode(self.item_record)
+        self.item_record = record and record.revived().encode()
 
 
 @dataclass(slots=True, kw_only=True)

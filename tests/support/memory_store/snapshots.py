@@ -84,6 +84,7 @@ def _job_columns(job: JobRow) -> Mapping[str, object]:
         "max_attempts": job.max_attempts,
         "output": job.output,
         "progress": job.progress,
+        "item_record": job.item_record,
         "unroutable_since": job.unroutable_since,
         "cause": job.cause,
         "pending_parents": job.pending_parents,

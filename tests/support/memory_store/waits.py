@@ -105,6 +105,8 @@ def delete_checkpoints(tables, job_id, step=None):
     }
     saved = tables.checkpoints.get(job_id, {})
     tables.checkpoints[job_id] = {key: row for key, row in saved.items() if key in kept}
+    if step is None:
+        tables.jobs[job_id].item_record = None
 
 
 def non_gather_edges_into(tables, job_id):

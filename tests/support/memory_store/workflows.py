@@ -179,6 +179,7 @@ class WorkflowActions:
         job.lost = job.crashed = job.interrupted = job.blamed = 0
         job.spent, job.due_at, job.deadline, job.unroutable_since = 0, due_at, None, None
         job.output = job.progress = None
+        job.revive_items()
 
     def _restart(self, new_id: Callable[[], UUID]) -> WorkflowAnswer:
         tables = self._tables

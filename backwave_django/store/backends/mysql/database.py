@@ -95,7 +95,7 @@ class MySQL(Database):
         "is_key": SqlPlaceholder("= ?"),
         "bigint": "signed",
         "varchar": "char",
-        "length": "char_length",
+        "bytes": SqlPlaceholder("octet_length(?)"),
         # A heartbeat records which server it has reached, and since when it has been that one.
         "note_server": f", server_since = IF(server = {_SERVER_ADDRESS}, server_since, %(now)s),"
         f" server = {_SERVER_ADDRESS}",

@@ -59,6 +59,7 @@ class SQLite(Database):
         "json": SqlPlaceholder("%(?)s"),
         "text": SqlPlaceholder("?"),
         "bytewise": SqlPlaceholder("?"),
+        "bytes": SqlPlaceholder("length(CAST(? AS BLOB))"),  # octet_length needs SQLite 3.43.
         "steps_since": SqlPlaceholder(
             "CAST((julianday(%(now)s) - julianday(?)) * 86400 / %(step)s AS INT)"
         ),

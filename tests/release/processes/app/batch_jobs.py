@@ -13,8 +13,8 @@ import backwave_django as backwave
 from tests.release.processes.app import ledger
 
 QUICK = backwave.Retry(max_attempts=3, initial=0.01, jitter=0)
-#: These items are rejected, make their call hang, and kill its process.
-REJECTED, HANGING, FATAL = -1, -2, -3
+#: These items are rejected, make their call hang, kill its process, and make it ignore a stop.
+REJECTED, HANGING, FATAL, DEAF = -1, -2, -3, -4
 
 
 def read_calls(ledger_path: Path) -> list[list[int]]:
@@ -29,6 +29,8 @@ def _begin_call(ids: list[int], ctx: backwave.JobContext) -> None:
         ctx.fail(REJECTED, backwave.GiveUp("rejected"))
     if FATAL in ids:
         os.kill(os.getpid(), signal.SIGKILL)
+    if DEAF in ids:
+        threading.Event().wait()
 
 
 def _run_until_open(ids: list[int], gate: str, ctx: backwave.JobContext) -> None:
@@ -61,6 +63,32 @@ async def aindex(ids: list[int], ctx: backwave.JobContext = backwave.context()) 
 def index_apart(ids: list[int], ctx: backwave.JobContext = backwave.context()) -> None:
     """Run in a process of its own."""
     _begin_call(ids, ctx)
+
+
+def _send_each(ids: list[int], gate: str, ctx: backwave.JobContext) -> None:
+    """Send each item by itself. Until the gate is open, the one that hangs is never sent."""
+    for item in ids:
+        while item == HANGING and not Path(gate).exists():
+            threading.Event().wait(0.02)
+            ctx.raise_if_cancelled()
+        _begin_call([item], ctx)
+        if item != REJECTED:
+            ctx.done(item)
+
+
+@backwave.job("field.push", batch=backwave.Batch(9), retry=QUICK)
+def push(ids: list[int], gate: str, ctx: backwave.JobContext = backwave.context()) -> None:
+    """Report on each item."""
+    _send_each(ids, gate, ctx)
+
+
+@backwave.job("field.apush", batch=backwave.Batch(9), retry=QUICK)
+async def apush(ids: list[int], gate: str, ctx: backwave.JobContext = backwave.context()) -> None:
+    """Report on each item, and be stopped by the cancellation of the task."""
+    for item in ids:
+        while item == HANGING and not await asyncio.to_thread(Path(gate).exists):
+            await asyncio.sleep(0.02)
+        _send_each([item], gate, ctx)
 
 
 if os.environ.get("FIELD_ATOMIC_BATCH"):

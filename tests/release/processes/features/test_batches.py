@@ -5,13 +5,16 @@ from django.contrib.auth.models import Group
 
 from backwave_django.models import Job, Lease, Outcome
 from tests.release.processes.app.batch_jobs import (
+    DEAF,
     FATAL,
     HANGING,
     REJECTED,
     aindex,
+    apush,
     embed,
     index,
     index_apart,
+    push,
     read_calls,
 )
 
@@ -106,6 +109,40 @@ def test_jobs_of_a_stopped_worker_come_back_in_full_calls(runner, await_calls, i
     runner.runpumps()
     assert await_ends(runner) == [("succeeded", 0)] * 8
     assert sorted(await_calls(4)) == [[0, 1, 2, 3]] * 2 + [[4, 5, 6, 7]] * 2
+
+
+@pytest.mark.parametrize("stop", ["timeout", "deploy"])
+@pytest.mark.parametrize(
+    ("job_type", "pool"),
+    [(push, "threads"), (apush, "threads"), (push, "processes")],
+    ids=["thread", "async", "process"],
+)
+def test_each_item_is_sent_once_although_its_call_is_stopped(
+    runner, await_calls, job_type, pool, stop
+):
+    bound = job_type.options(timeout=1 if stop == "timeout" else 600, max_attempts=50)
+    bound.enqueue_many([(ids, str(runner.gate)) for ids in ([1], [2, REJECTED, HANGING], [3])])
+    worker = runner.runpumps(POOL_TYPE=pool, POOL_SIZE=1, SHUTDOWN_TIMEOUT=4)
+    await_calls(3)
+    if stop == "deploy":
+        worker.terminate()
+        assert worker.wait() == 0
+    runner.until(Outcome.objects.exists)
+    runner.open_gate()
+    if stop == "deploy":
+        runner.runpumps()
+    states = [state for state, _spent in await_ends(runner)]
+    assert states == ["succeeded", "dead_lettered", "succeeded"]
+    assert sorted(await_calls(5)) == [[HANGING], [REJECTED], [1], [2], [3]]
+
+
+def test_worker_that_leaves_a_call_behind_counts_its_jobs(runner, await_calls):
+    enqueue(index, [1, 2, DEAF])
+    worker = runner.runpumps(SHUTDOWN_TIMEOUT=1)
+    await_calls(1)
+    worker.terminate()
+    worker.wait()
+    assert "3 jobs" in worker.log
 
 
 @pytest.mark.database("postgresql", "mysql")

@@ -1,13 +1,10 @@
-"""Stores the new ``batch_key`` that an outcome gives its job; see ``core.driver.call_outcomes``.
-
-That key says which jobs may share one call of a batch function, and how large the call may be.
-After a call has failed, its jobs get keys for smaller calls, in order to find the bad item.
-"""
+"""Stores what an outcome changes in a job with ``batch``: its key, and the record of its items."""
 
 from collections.abc import Sequence
 from typing import Final
 
 from backwave_django.core.lifecycle.outcomes import Outcome
+from backwave_django.store.item_records import save_item_records
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 
@@ -16,7 +13,9 @@ _UPDATE_BATCH_KEY: Final = Statement(
 )
 
 
-def save_batch_keys(session: Session, applied: Sequence[Outcome]) -> None:
-    """Store the new keys, in the transaction that has applied the outcomes."""
+def save_batch_changes(session: Session, applied: Sequence[Outcome]) -> None:
+    """Store the new keys and records, in the transaction that has applied the outcomes."""
     if rows := [{"job": each.job_id, "key": each.batch_key} for each in applied if each.batch_key]:
         session.update_jobs_in_groups(_UPDATE_BATCH_KEY, rows)
+    records = {each.job_id: each.item_record for each in applied if each.item_record}
+    save_item_records(session, records)
