@@ -6,7 +6,7 @@ import pytest
 
 from backwave_django.core.driver import commands as c
 from backwave_django.core.driver import events as e
-from backwave_django.core.driver.call_outcomes import CallJudge
+from backwave_django.core.driver.call_outcomes import CallJudge, repeat_for_each_job
 from backwave_django.core.driver.follower_budget import Allowance, FollowerBudget
 from backwave_django.core.driver.slots import HeldLeases
 from backwave_django.core.driver.verdicts import decide_outcome
@@ -308,3 +308,11 @@ def test_locked_row_whose_outcome_is_gone_is_not_reported_again():
     held = HeldLeases(pool_size=1)
     held.end_reported(d.report_busy(1).answer.rows)
     assert held.outcomes() == ()
+
+
+def test_atomic_call_gives_each_job_its_success_and_only_the_leader_the_log():
+    outcomes = repeat_for_each_job(call(1, 2), d.success(1)._replace(log="counted"))
+    assert [(each.job_id.int, each.kind, each.log) for each in outcomes] == [
+        (1, "succeeded", "counted"),
+        (2, "succeeded", None),
+    ]

@@ -14,7 +14,9 @@ from backwave_django.core.limits.keys import (
     LimitSpec,
     LimitTable,
     StoredLimitKey,
+    is_joined_key,
     join_keys,
+    joined_key_fragment,
     resolve_limit,
     slot_key,
 )
@@ -46,6 +48,8 @@ def test_slot_request_is_added_once_and_leaves_no_trace(stored):
 def test_stored_key_is_parsed_and_encoded_without_loss(stored, keys, requested_slots):
     parsed = StoredLimitKey.decode(stored)
     assert (parsed.keys, parsed.requested_slots, parsed.encode()) == (keys, requested_slots, stored)
+    if is_joined_key(stored):
+        assert all(joined_key_fragment(key) in stored for key in keys)
 
 
 def test_slots_are_unlimited_once_the_limit_is_no_longer_kept():
