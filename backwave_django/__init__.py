@@ -48,7 +48,7 @@ from backwave_django.jobs.declare.decorators import job
 from backwave_django.jobs.declare.job_type import JobType
 from backwave_django.jobs.declare.registry import aenqueue, enqueue
 from backwave_django.jobs.enqueue.batches import Batch
-from backwave_django.jobs.enqueue.enqueue import BoundOptions
+from backwave_django.jobs.enqueue.enqueue import BoundOptions, aenqueue_many, enqueue_many
 from backwave_django.jobs.enqueue.limits import Limit
 from backwave_django.jobs.enqueue.owners import NOBODY, current_owner, owned_by
 from backwave_django.jobs.enqueue.signatures import Signature
@@ -132,6 +132,7 @@ __all__ = [
     "WrongArguments",
     "add_schedule",
     "aenqueue",
+    "aenqueue_many",
     "aprogress_of",
     "chain",
     "context",
@@ -139,6 +140,7 @@ __all__ = [
     "current_owner",
     "delete_schedule",
     "enqueue",
+    "enqueue_many",
     "find_jobs",
     "job",
     "job_of",

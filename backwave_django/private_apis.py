@@ -100,6 +100,21 @@ PRIVATE_NAMES: Final = (
     *_apis_from_paths(
         "jobs in a web process cannot use thread pools while it exits", "threading._register_atexit"
     ),
+    # Django's querysets
+    *_apis_from_paths(
+        "schedules with each cannot read their rows",
+        "django.db.models.sql.query:Query.is_sliced",
+        "django.db.models.sql.query:Query.combinator",
+        "django.db.models.sql.query:Query.distinct_fields",
+        "django.db.models.sql.query:Query.select_for_update",
+        "django.db.models.sql.query:Query.annotations",
+        "django.db.models.sql.query:Query.alias_map",
+        "django.db.models.sql.datastructures:Join.join_field",
+        "django.db.models.sql.datastructures:Join.parent_alias",
+        "django.db.models.expressions:BaseExpression.flatten",
+        "django.db.models.expressions:Col.alias",
+        "django.db.models.expressions:Col.target",
+    ),
     # Sentry
     *_apis_from_paths(
         "Sentry's spans, logs and metrics may contain the secrets of jobs",

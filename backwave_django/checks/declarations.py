@@ -35,6 +35,7 @@ from backwave_django.jobs.runtime.context import WAIT_METHODS
 from backwave_django.jobs.schedules import schedules
 from backwave_django.pumps.platforms import IS_LINUX, SUPPORTS_OWN_PROCESS
 lazy from backwave_django.checks.resumable import find_mistakes
+lazy from backwave_django.checks.row_schedules import check_row_schedules
 lazy from backwave_django.jobs.payload.typed.type_forms import iter_members
 lazy from backwave_django.pumps.node.sqlite_guard import SQLITE_ONE_PUMP_HINT
 
@@ -202,6 +203,9 @@ def check_declared_schedules() -> CheckMessages:
             hint="Fix the arguments of @backwave.schedule or backwave.add_schedule.",
             id="backwave.E033",
         )
+    else:
+        if schedules.following_rows():
+            yield from check_row_schedules()
 
 
 @register_config_check

@@ -115,7 +115,8 @@ class Store(Protocol):
         - A debounced job instead overwrites a holder of its own type that never ran, and the store
           returns that holder. Overwritten or new, the job is due at ``Debounce.due_at``.
         - A holder past its ``max_wait`` is not overwritten while another transaction locks it.
-        - If one job of a batch has ``wait``, all jobs with keys must have it, and none has parents.
+        - A batch may mix policies, and the jobs of one key keep their order. A job with ``wait`` or
+          ``supersede`` has no parents, and is not a parent of another job in its batch.
         """
 
     def start_workflow(

@@ -167,7 +167,8 @@ class Cron(Struct, frozen=True, dict=True):
         return load_timezone(self.timezone)
 
     @cached_property
-    def _has_fixed_times(self) -> bool:
+    def has_fixed_times(self) -> bool:
+        """Whether it names times of day, each of which runs once even if the clocks change."""
         minute, hour, *_ = self.expression.split()
         return not (minute.startswith("*") or hour.startswith("*"))
 
@@ -182,7 +183,7 @@ class Cron(Struct, frozen=True, dict=True):
         """Iterate over the scheduled times after ``instant``, strictly increasing, in UTC."""
         if instant.year > MAX_SCHEDULE_YEAR:
             return iter(())
-        if self._has_fixed_times:
+        if self.has_fixed_times:
             return self._iter_fixed_times(instant)
         return self._iter_wildcard_times(instant)
 

@@ -19,6 +19,7 @@ from backwave_django.core.lifecycle.observers import EndedJob, OutcomeEvent
 from backwave_django.core.lifecycle.owners import Exemption
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState
 from backwave_django.core.lifecycle.workflows import REQUEUE_REST_JOB_TYPE
+from backwave_django.core.schedules.schedule import WALK_PREFIX
 from backwave_django.core.strings import dict_or_empty, make_storable
 from backwave_django.jobs.declare.decorators import job
 from backwave_django.jobs.declare.job_type import JobType, is_redeclared_by_reload
@@ -144,10 +145,9 @@ class ObserverRegistry:
         names = {wire_name} if job_type is None else {wire_name, job_type.wire_name}
         aliases = () if job_type is None else job_type.aliases
         declared = self._declared
-        # Nobody observes Backwave's own job for requeues, or the job of an observer.
-        if wire_name == REQUEUE_REST_JOB_TYPE or any(
-            observer.job_type is job_type for observer in declared
-        ):
+        # Nobody observes Backwave's own jobs for requeues and walks, or the job of an observer.
+        is_own = wire_name == REQUEUE_REST_JOB_TYPE or wire_name.startswith(WALK_PREFIX)
+        if is_own or any(observer.job_type is job_type for observer in declared):
             return ()
         return tuple(
             observer

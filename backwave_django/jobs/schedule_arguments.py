@@ -1,8 +1,7 @@
 """Validates the arguments that describe a schedule, and converts them to the values to store."""
 
-from datetime import UTC, datetime, tzinfo
+from datetime import UTC, datetime
 from typing import Any, Final
-from zoneinfo import ZoneInfo
 
 from backwave_django.core.bounds import MAX_SCHEDULE_CHARS
 from backwave_django.core.cron import normalize_cron_expression, normalize_timezone_name
@@ -12,7 +11,7 @@ from backwave_django.core.schedules.rules import ScheduleDate, ScheduleRule, add
 from backwave_django.core.schedules.schedule import CatchUp, ScheduleSpec
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.enqueue.signatures import Signature
-from backwave_django.jobs.validators import check_key
+from backwave_django.jobs.validators import check_key, get_timezone_name
 lazy from backwave_django.jobs.enqueue.project_errors import reporting_project_errors
 
 #: An arbitrary start for the timetables that are only built to validate a rule.
@@ -79,7 +78,7 @@ def _split_json_arguments(arguments: object) -> tuple[tuple[Any, ...], dict[str,
     )
 
 
-def parse_schedule_rule(cron: object, every: object, timezone: str | tzinfo | None) -> ScheduleRule:
+def parse_schedule_rule(cron: object, every: object, timezone: object) -> ScheduleRule:
     """Return the rule for either a cron expression or an interval. Raises ``InvalidOption``."""
     if cron is None and every is None:
         raise InvalidOption("every", None, _RULE_HINT)
@@ -87,7 +86,7 @@ def parse_schedule_rule(cron: object, every: object, timezone: str | tzinfo | No
         raise InvalidOption("cron", cron, f"{_RULE_HINT}, not both")
     if cron is not None and not isinstance(cron, str):
         raise InvalidOption("cron", cron, _RULE_HINT)
-    timezone = get_timezone_name(timezone)
+    zone = get_timezone_name(timezone)
     seconds = None
     if every is not None:
         interval = as_duration(every, option="every")
@@ -95,21 +94,10 @@ def parse_schedule_rule(cron: object, every: object, timezone: str | tzinfo | No
     rule = ScheduleRule(
         cron=None if cron is None else normalize_cron_expression(cron),
         every_seconds=seconds,
-        timezone=normalize_timezone_name(timezone or "UTC"),
+        timezone=normalize_timezone_name(zone or "UTC"),
     )
     rule.timetable(anchor=VALIDATION_ANCHOR)  # This raises if the rule is invalid.
     return rule
-
-
-def get_timezone_name(timezone: object) -> str | None:
-    """Return the name of a time zone, or ``None`` if none is given. Raises ``InvalidOption``."""
-    if timezone is None or isinstance(timezone, str):
-        return timezone
-    if timezone is UTC:
-        return "UTC"
-    if isinstance(timezone, ZoneInfo) and timezone.key:
-        return timezone.key
-    raise InvalidOption("timezone", timezone, 'must be an IANA name like "Europe/Zurich"')
 
 
 def validate_schedule_name(name: object) -> str | None:

@@ -11,7 +11,7 @@ schedule's jobs are is something else, and is called ``job_owner`` here.
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextvars import copy_context
 from datetime import tzinfo
 from typing import Any, Final
@@ -19,6 +19,8 @@ from typing import Any, Final
 from django.apps import apps
 from django.conf import settings
 from msgspec import Struct
+from msgspec.structs import replace
+lazy from django.db.models import F, QuerySet
 lazy from django.tasks.base import Task
 
 from backwave_django.core.actions import ActionResult, ScheduleActionResult
@@ -34,7 +36,6 @@ from backwave_django.jobs.ports import get_ports
 from backwave_django.jobs.runtime.carried import current_tenant_schema
 from backwave_django.jobs.schedule_arguments import (
     VALIDATION_ANCHOR,
-    get_timezone_name,
     parse_schedule_rule,
     validate_catch_up,
     validate_schedule_name,
@@ -42,8 +43,11 @@ from backwave_django.jobs.schedule_arguments import (
 from backwave_django.jobs.schedule_options import mark_inherited_options
 from backwave_django.jobs.tags import causing_observers
 from backwave_django.jobs.tasks.adapter import task_to_job_type
-from backwave_django.jobs.validators import check_key
+from backwave_django.jobs.validators import check_key, get_timezone_name
 from backwave_django.logs import SafeLogger
+lazy from backwave_django.jobs.each.declaration import RowSchedule
+lazy from backwave_django.jobs.each.options import parse_row_options
+lazy from backwave_django.jobs.each.walk_type import WalkType, build_walk_spec
 
 logger = SafeLogger("backwave")
 
@@ -65,12 +69,16 @@ class DeclaredSchedule(Struct, frozen=True, kw_only=True):
     catch_up: CatchUp
     no_overlap: bool
     call: Signature
+    #: With ``each``: the rows that it follows, which have their own rule.
+    rows: RowSchedule | None = None
 
     def spec(self, *, include_carried_values: bool = False) -> ScheduleSpec:
         """Return the schedule to store.
 
         Raises ``UsageError`` if the job type rejects the arguments, or a date is invalid.
         """
+        if self.rows is not None:
+            return build_walk_spec(self.rows)
         # ``self.timezone`` says whether the declaration names a zone. The rule has the normalized
         # name of that zone, or else "UTC", which must give way to the project's default.
         zone = self.rule.timezone if self.timezone else settings.TIME_ZONE
@@ -111,6 +119,10 @@ class ScheduleRegistry:
             (declared.name or declared.call.wire_name) == name for declared in self._declared
         )
 
+    def following_rows(self) -> dict[str, RowSchedule]:
+        """Return the schedules with ``each``, by name. Call this when Django is ready."""
+        return {each.rows.name: each.rows for each in self._declared if each.rows is not None}
+
     def specs(self) -> tuple[ScheduleSpec, ...]:
         """Return the schedules to store, sorted by name. Call this when Django is ready.
 
@@ -138,12 +150,19 @@ def schedule[JobOrTask: JobType[..., Any] | Task[..., Any]](
     cron: str | None = None,
     *,
     every: Duration | None = None,
-    timezone: str | tzinfo | None = None,
+    timezone: str | tzinfo | F | None = None,
     start_at: ScheduleDate | None = None,
     end_at: ScheduleDate | None = None,
     name: str | None = None,
     catch_up: CatchUp | CatchUpName | None = None,
     no_overlap: bool = False,
+    each: Callable[..., QuerySet[Any]] | None = None,
+    at: str | None = None,
+    before: Duration | None = None,
+    after: Duration | None = None,
+    within: Duration | None = None,
+    spread: Duration | None = None,
+    fields: Sequence[str] | None = None,
 ) -> Callable[[JobOrTask], JobOrTask]:
     """Run a job type periodically. Put this above ``@backwave.job`` or ``@task``.
 
@@ -164,6 +183,18 @@ def schedule[JobOrTask: JobType[..., Any] | Task[..., Any]](
     * ``no_overlap=True`` skips a run if an earlier job of the schedule is unfinished. If that job
       makes up for a missed run, the next run waits for it instead.
 
+    With ``each``, a function that returns a queryset, each row gets a job, whose first argument is
+    its primary key. The job is cancelled if the row has left the queryset before an attempt.
+
+    * With a cron expression or ``every``, each row runs at each time. ``timezone`` may be an
+      ``F()`` that names the row's zone, and ``each`` may take the run's time as its argument.
+    * With ``at``, a datetime or date field, each row runs at that time, or ``before`` or ``after``
+      it. It runs again if that field changes. ``every`` is how often to look, by default a minute.
+    * ``within`` is how late a run may start. ``at`` needs it, unless there is ``before``: then it
+      defaults to the row's own time.
+    * ``spread`` delays each row's job by its own fixed part of this duration.
+    * ``fields`` names further fields of the row, which the job gets as keyword arguments.
+
     A schedule that has ended continues if you give it a later end. If you declare a retired
     schedule again, it starts from that moment.
 
@@ -177,11 +208,22 @@ def schedule[JobOrTask: JobType[..., Any] | Task[..., Any]](
     ... def nightly(): ...
     """
     # Wrong arguments raise here, before there is a job type.
-    parse_schedule_rule(cron, every, timezone)
+    row_options = _select_row_options(
+        timezone,
+        each=each,
+        at=at,
+        before=before,
+        after=after,
+        within=within,
+        spread=spread,
+        fields=fields,
+    )
+    if not row_options:
+        parse_schedule_rule(cron, every, timezone)
     validate_schedule_name(name)
     validate_catch_up(catch_up)
     options: dict[str, Any] = {"every": every, "timezone": timezone, "catch_up": catch_up}
-    options |= {"start_at": start_at, "end_at": end_at}
+    options |= {"start_at": start_at, "end_at": end_at, "no_overlap": no_overlap}
 
     def declare(scheduled: JobOrTask) -> JobOrTask:
         job_type = task_to_job_type(scheduled)
@@ -189,9 +231,7 @@ def schedule[JobOrTask: JobType[..., Any] | Task[..., Any]](
             raise InvalidDeclaration(
                 "@backwave.schedule goes above @backwave.job or @task: it schedules a job type"
             )
-        _register_schedule(
-            build_declared_schedule(name, cron, job=job_type, no_overlap=no_overlap, **options)
-        )
+        _declare_schedule(name, cron, row_options, job=job_type, **options)
         return scheduled
 
     return declare
@@ -204,11 +244,18 @@ def add_schedule(
     *,
     job: Signature | JobType[Any, Any] | Task[..., Any],
     every: Duration | None = None,
-    timezone: str | tzinfo | None = None,
+    timezone: str | tzinfo | F | None = None,
     start_at: ScheduleDate | None = None,
     end_at: ScheduleDate | None = None,
     catch_up: CatchUp | CatchUpName | None = None,
     no_overlap: bool = False,
+    each: Callable[..., QuerySet[Any]] | None = None,
+    at: str | None = None,
+    before: Duration | None = None,
+    after: Duration | None = None,
+    within: Duration | None = None,
+    spread: Duration | None = None,
+    fields: Sequence[str] | None = None,
 ) -> None:
     """Run a job with arguments on a schedule. Call this at the top level of a ``jobs`` module.
 
@@ -218,19 +265,55 @@ def add_schedule(
 
     >>> backwave.add_schedule("hourly sum", job=add.s(1, 2), every="1 hour")
     """
-    _register_schedule(
-        build_declared_schedule(
-            name,
-            cron,
-            job=job,
-            every=every,
-            timezone=timezone,
-            start_at=start_at,
-            end_at=end_at,
-            catch_up=catch_up,
-            no_overlap=no_overlap,
-        )
+    row_options = _select_row_options(
+        timezone,
+        each=each,
+        at=at,
+        before=before,
+        after=after,
+        within=within,
+        spread=spread,
+        fields=fields,
     )
+    options: dict[str, Any] = {"every": every, "timezone": timezone, "catch_up": catch_up}
+    options |= {"start_at": start_at, "end_at": end_at, "no_overlap": no_overlap}
+    _declare_schedule(name, cron, row_options, job=job, **options)
+
+
+def _select_row_options(timezone: object, **options: object) -> dict[str, object]:
+    """Return the given options of a schedule with ``each``. Raises if they lack ``each``."""
+    given = {option: value for option, value in options.items() if value is not None}
+    if isinstance(timezone, F):
+        given["timezone"] = timezone
+    if given and "each" not in given:
+        option = next(iter(given))
+        hint = "needs rows: pass each=, as in each=lambda: Shop.objects.all()"
+        raise InvalidOption(option, given[option], hint)
+    return given
+
+
+def _declare_schedule(
+    name: str | None, cron: str | None, row_options: dict[str, object], **options: Any
+) -> None:
+    if not row_options:
+        _register_schedule(build_declared_schedule(name, cron, **options))
+        return
+    rows = parse_row_options(cron, **options | row_options)
+    options |= {"every": rows.every, "timezone": None if rows.zone_field else options["timezone"]}
+    declared = build_declared_schedule(name, cron, **options)
+    schedule = RowSchedule(
+        given_name=declared.name,
+        call=declared.call,
+        options=rows,
+        rule=declared.rule,
+        timezone=declared.timezone,
+        start_at=declared.start_at,
+        end_at=declared.end_at,
+        catch_up=declared.catch_up,
+        no_overlap=declared.no_overlap,
+    )
+    _register_schedule(replace(declared, rows=schedule))
+    registry.add(WalkType(schedule))
 
 
 def save_schedule(
@@ -248,10 +331,12 @@ def save_schedule(
 ) -> None:
     """Create or change a schedule now, in the current transaction.
 
-    The arguments are those of ``add_schedule``. The jobs carry the current values of ``CARRY``, and
-    each tenant has its own names. Only a new rule, time zone, start or end moves the next run. A
-    paused schedule stays paused. Later runs follow the job type's queue, priority, limits,
-    share, ``owner`` and ``even_if_closed``, unless ``options`` states them.
+    The arguments are those of ``add_schedule``, without ``each`` and its options.
+
+    The jobs carry the current values of ``CARRY``, and each tenant has its own names. Only a new
+    rule, time zone, start or end moves the next run. A paused schedule stays paused. Later runs
+    follow the job type's queue, priority, limits, share, ``owner`` and ``even_if_closed``, unless
+    ``options`` states them.
 
     The schedule gets its owner as a job does. If it gets none, it keeps the one that it has. An
     inherited owner that differs from the stored one raises ``InvalidOption``.

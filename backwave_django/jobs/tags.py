@@ -32,6 +32,16 @@ CARRY_TAG_PREFIX: Final = "backwave.carry."
 OBSERVED_JOB_TAG: Final = "backwave.observes"
 #: The tag on a rerun, which holds the ID of the job that it repeats.
 RERUN_OF_TAG: Final = "backwave.rerun_of"
+#: The tag that says why Backwave has cancelled a job: ``OUTSIDE_WINDOW``, or a ``CancelReason``.
+CANCEL_REASON_TAG: Final = "backwave.cancelled"
+#: The window of ``ctx.only_during`` opens only after the job's deadline.
+OUTSIDE_WINDOW: Final = "window"
+#: The tag on the job of a row, which names the schedule with ``each`` that has enqueued it.
+ROW_SCHEDULE_TAG: Final = "backwave.schedule"
+#: The tag on the job of a row, which holds its ``RowRun``.
+ROW_RUN_TAG: Final = "backwave.row_run"
+#: The tag on the job of a row that has something to finish, so that its row is no longer checked.
+BEGUN_TAG: Final = "backwave.begun"
 #: The tag on a delayed step of a workflow, which holds its delay in seconds for a restart.
 STEP_DELAY_TAG: Final = "backwave.delay"
 #: The tag that names the observers that led to a job; see ``observer_chains``.

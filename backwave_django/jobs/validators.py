@@ -10,6 +10,7 @@ from datetime import UTC, datetime
 from enum import Enum, StrEnum
 from typing import Any, Final, TypeIs
 from uuid import UUID
+from zoneinfo import ZoneInfo
 
 from django.apps import apps
 lazy from django.tasks.base import Task
@@ -56,6 +57,17 @@ def check_key(option: str, key: object, *, max_chars: int) -> str:
     if not is_storable(key):
         raise InvalidOption(option, key, "must not contain NUL or lone surrogates")
     return str(key)
+
+
+def get_timezone_name(timezone: object) -> str | None:
+    """Return the name of a time zone, or ``None`` if none is given. Raises ``InvalidOption``."""
+    if timezone is None or isinstance(timezone, str):
+        return timezone
+    if timezone is UTC:
+        return "UTC"
+    if isinstance(timezone, ZoneInfo) and timezone.key:
+        return timezone.key
+    raise InvalidOption("timezone", timezone, 'must be an IANA name like "Europe/Zurich"')
 
 
 def check_wait_name(name: object) -> str:

@@ -3,7 +3,7 @@
 import sys
 
 from backwave_django.core.lazy_names import load_lazy_names
-from backwave_django.models import celery, environment, owner, retention, submission  # noqa: F401 - These tables are not public.
+from backwave_django.models import celery, environment, ledger, owner, retention, submission  # noqa: F401 - These tables are not public.
 from backwave_django.models.action import OperatorAction
 from backwave_django.models.attempt_count import AttemptCount, JobType
 from backwave_django.models.checkpoint import Checkpoint

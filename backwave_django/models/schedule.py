@@ -62,6 +62,8 @@ class Schedule(models.Model):
     #: Empty unless the schedule is from ``save_schedule()``. Such schedules have the same shape if
     #: only their times and the values of their arguments differ, so a check can read one of each.
     shape = models.CharField(max_length=16, default="", db_default="", blank=True)
+    #: With ``each``: the end of the last pause or retirement, during which no run counts as missed.
+    resumed_at = models.DateTimeField(null=True, blank=True)
     created_at = models.DateTimeField()
 
     class Meta:

@@ -14,6 +14,7 @@ from backwave_django.conf import get_config
 from backwave_django.core.bounds import UNTIL_RESUMED
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.core.limits.keys import queue_and_limit_keys
+from backwave_django.core.schedules.schedule import WALK_PREFIX
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.records import JobRecord
 from backwave_django.models import Job, Schedule
@@ -49,7 +50,7 @@ UNION ALL SELECT min(expires_at) FROM {lease} WHERE expires_at > %(after)s
 UNION ALL SELECT min(paused_until) FROM {queue} WHERE paused AND paused_until > %(after)s
 UNION ALL SELECT min(paused_until) FROM {type_pause} WHERE paused_until > %(after)s
 UNION ALL SELECT (SELECT next_at FROM {schedule} s
-  WHERE {is_active} AND next_at > %(after)s
+  WHERE {is_active} AND next_at > %(after)s AND wire_name NOT LIKE %(walks)s
     AND (%(are_all_chosen)s OR name {any:chosen} OR wire_name {any:chosen})
   ORDER BY next_at LIMIT 1)
 """.replace("{is_active}", IS_ACTIVE_SQL),
@@ -84,6 +85,7 @@ def find_next_due_time(
     parameters = {
         "after": after,
         "never": UNTIL_RESUMED,
+        "walks": f"{WALK_PREFIX}%",  # The harness walks without jobs, at the times of the rows.
         "are_all_chosen": schedules is None,
         "chosen": list(schedules or ()),
     }

@@ -26,6 +26,7 @@ from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState
 from backwave_django.core.lifecycle.workflows import CELERY_BEAT_JOB_TYPE, FAILED_STATES
 from backwave_django.core.schedules.rules import ScheduleRule, Timetable
 from backwave_django.core.schedules.schedule import (
+    MISSED_RUN_THRESHOLD,
     ScheduleRow,
     ScheduleSpec,
     describe_backward_clock_jump,
@@ -40,6 +41,7 @@ from backwave_django.monitor.blockers import is_paused
 from backwave_django.monitor.formats import format_number
 from backwave_django.monitor.labels import state_label
 from backwave_django.monitor.remedies import format_manage_command
+from backwave_django.monitor.row_schedules import read_description, read_jobs_of_rows
 from backwave_django.store import default_store
 from backwave_django.store.opening import DjangoExecutor
 from backwave_django.store.sql.statements import Statement
@@ -246,6 +248,9 @@ class ScheduleView(NamedTuple):
     are its last scheduled runs, newest first. ``drift`` names the options in which the stored
     schedule differs from the code of this process. A schedule is also paused, without being
     disabled itself, while ``backwave_pause --all`` lasts.
+
+    With ``each``, ``follows`` describes the rows' rule, ``runs`` are their newest jobs, and
+    ``walks`` are the schedule's own. ``is_walk_stuck`` means that no rows are being read.
     """
 
     schedule: Schedule
@@ -255,6 +260,9 @@ class ScheduleView(NamedTuple):
     problem: str
     runs: tuple[ScheduledRun, ...]
     drift: tuple[str, ...]
+    follows: Mapping[str, str] = frozendict()
+    walks: tuple[ScheduledRun, ...] = ()
+    is_walk_stuck: bool = False
 
     @property
     def label(self) -> str:
@@ -476,9 +484,7 @@ def _build_schedule_view(
     status = _determine_status(row, problem=problem, clock=clock)
     if all_paused and status in _ENQUEUING_STATUSES:
         status = ScheduleStatus.PAUSED
-    if status is ScheduleStatus.ACTIVE and have_recent_runs_all_failed(runs):
-        status = ScheduleStatus.FAILING
-    return ScheduleView(
+    view = ScheduleView(
         schedule=row,
         rule=rule,
         raw=row.cron or _("every %(seconds)s s") % {"seconds": f"{row.every_seconds or 0:.15g}"},
@@ -486,6 +492,32 @@ def _build_schedule_view(
         problem=problem,
         runs=runs,
         drift=_find_differences_from_code(row, declared),
+    )
+    if follows := read_description(row):
+        view = _add_rows(view, follows, clock=clock)
+    is_failing = view.is_walk_stuck or have_recent_runs_all_failed(view.runs)
+    if status is ScheduleStatus.ACTIVE and is_failing:
+        return view._replace(status=ScheduleStatus.FAILING)
+    return view
+
+
+def _add_rows(view: ScheduleView, follows: Mapping[str, str], *, clock: datetime) -> ScheduleView:
+    """Return the view of a schedule with ``each``, given that of its walks."""
+    jobs = read_jobs_of_rows(view.schedule.name, follows["job"])[:MAX_RUNS]
+    runs = (ScheduledRun(*job) for job in jobs)
+    last_end = next((walk.state for walk in view.runs if walk.state in TERMINAL_JOB_STATES), None)
+    has_waited = any(
+        walk.state is JobState.SCHEDULED and clock - walk.created_at > MISSED_RUN_THRESHOLD
+        for walk in view.runs
+    )
+    looks = _("looks %(interval)s") % {"interval": view.raw}
+    return view._replace(
+        rule=_("%(rule)s, for each row") % follows,
+        raw=follows.get("cron") or (looks if view.schedule.no_overlap else view.raw),
+        follows=follows,
+        runs=tuple(run._replace(state=JobState(run.state)) for run in runs),
+        walks=view.runs,
+        is_walk_stuck=has_waited or last_end in FAILED_STATES,
     )
 
 
@@ -538,6 +570,13 @@ def schedule_backlog_warnings(wire_name: str) -> Iterator[str]:
     # A schedule that is not saved has an empty shape.
     of_type = _schedule_queryset().filter(shape__in=["", *shapes], wire_name__in=names)
     enqueueing = of_type.filter(IS_ACTIVE_SCHEDULE, no_overlap=False)
+    following = [
+        name
+        for name, each in schedules.following_rows().items()
+        if each.job_type.wire_name in names and not each.no_overlap
+    ]
+    if following:
+        enqueueing |= _schedule_queryset().filter(IS_ACTIVE_SCHEDULE, name__in=following)
     not_ended = enqueueing.exclude(end_at__isnull=False, next_at=None)
     name = not_ended.order_by("shape", "name").values_list("name", flat=True).first()
     if name is not None:

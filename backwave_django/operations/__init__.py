@@ -64,6 +64,7 @@ lazy from backwave_django.operations.upkeep import (
     purge,
     purge_steps,
 )
+lazy from backwave_django.operations.walks import run_walk
 lazy from backwave_django.operations.workflows import (
     cancel_workflow,
     restart_workflow,
@@ -113,6 +114,7 @@ __all__ = [
     "retry_workflow",
     "run_job_type",
     "run_now",
+    "run_walk",
     "save_schedule",
     "send_event",
     "set_limit",

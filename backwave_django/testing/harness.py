@@ -262,7 +262,8 @@ class Harness:
                 after=self.now, using=self._using, schedules=self._store.chosen
             )
             erasure = self._store.find_next_erasure_time()
-            self._clock.move_to(min(instant or target, erasure or target, target))
+            row_time = self._store.find_next_row_time()
+            self._clock.move_to(min(filter(None, (instant, erasure, row_time, target))))
             attempt_count += self._run_until_idle(ends_batch_waits=False)
         return attempt_count
 
@@ -404,7 +405,11 @@ class Harness:
         run_pumps = partial(self._run_pumps, run, ends_batch_waits=ends_batch_waits)
         self._is_running = True
         try:
+            self._store.walk_rows()
             attempt_count = run_pumps(attempt_count=0)
+            # The jobs may have moved rows into their windows.
+            while attempt_count and run is not _simulate_pump_crash and self._store.walk_rows():
+                attempt_count = run_pumps(attempt_count=attempt_count)
             # The jobs may have enqueued work for closed owners, or may have held up an erasure. So
             # have the pumps look at those owners again, until that starts no further job.
             while run is not _simulate_pump_crash and self._store.make_visits_due():

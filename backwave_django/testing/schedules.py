@@ -3,14 +3,20 @@
 It also lets the harness handle closed owners.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from datetime import datetime
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from backwave_django.core.schedules.schedule import DueSchedulesQuery, SchedulePage, ScheduleRow
+from backwave_django.core.schedules.schedule import (
+    DueSchedulesQuery,
+    EnqueueRunsResult,
+    ScheduleDecision,
+    SchedulePage,
+    ScheduleRow,
+)
 from backwave_django.core.schedules.transitions import plan_first_run
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.schedules import deletion_listeners, schedules
@@ -24,6 +30,7 @@ from backwave_django.store.schedules.rows import (
 )
 from backwave_django.store.sql.statements import Statement
 from backwave_django.testing.shortcuts import ShortcutStore
+lazy from backwave_django.testing.walks import find_next_row_time, walk_inline
 
 # A schedule that code has saved at run time has a ``shape``, and is read only when it is due. All
 # other chosen schedules are always read.
@@ -72,6 +79,20 @@ class HarnessStore(ShortcutStore):
             return SchedulePage(schedules=(), full=False, clock=self.clock())
         rows = read_schedules(self, _SELECT_CHOSEN_SCHEDULES, chosen=[*self.chosen], now=now)
         return SchedulePage(schedules=tuple(rows), full=False, clock=self.clock())
+
+    def enqueue_runs(
+        self, decisions: Sequence[ScheduleDecision], *, now: datetime
+    ) -> EnqueueRunsResult:
+        """Apply the decisions, but enqueue no walks, because ``walk_rows`` does their work."""
+        return super().enqueue_runs([_without_walk(each) for each in decisions], now=now)
+
+    def walk_rows(self) -> int:
+        """Walk the chosen schedules with ``each``, and return how many jobs that has enqueued."""
+        return walk_inline(self, self.chosen) if schedules.following_rows() else 0
+
+    def find_next_row_time(self) -> datetime | None:
+        """Return when a row of a chosen schedule next gets a run, or ``None``."""
+        return find_next_row_time(self, self.chosen) if schedules.following_rows() else None
 
     def make_visits_due(self) -> bool:
         """Let the next pump visit all closed owners, which a real one may put off for a day.
@@ -145,6 +166,12 @@ class HarnessStore(ShortcutStore):
     def has_unfinished_jobs(self) -> bool:
         """Return whether any job is waiting or running."""
         return bool(self.executor.fetch(_SELECT_UNFINISHED_JOB, {}))
+
+
+def _without_walk(decision: ScheduleDecision) -> ScheduleDecision:
+    if decision.expected_row.spec.is_walk:
+        return replace(decision, scheduled_time=None, skipped=0)
+    return decision
 
 
 def _is_job_type_without_declared_schedule(name: str) -> bool:

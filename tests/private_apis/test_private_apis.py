@@ -37,7 +37,7 @@ DOCUMENTED = {
 OURS = {
     *("_derived", "_header_values", "_note_effect", "_progress", "_read_output"),
     *("_backwave_is_final_failure", "_backwave_mark", "_lost", "_stamps", "_value"),
-    *("_bucket", "_count", "_saved_schedules", "_sum", "_total"),
+    *("_bucket", "_build_job", "_count", "_saved_schedules", "_sum", "_total"),
     *(
         "_is_explicitly_shared",
         "_options",

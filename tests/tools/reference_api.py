@@ -22,7 +22,10 @@ PAGES = {
     "declare": ("Declarations", "job context service Retry Limit Batch job_options"),
     "enqueue": (
         "Job types",
-        "JobType BoundOptions enqueue aenqueue job_of Signature owned_by current_owner NOBODY",
+        (
+            "JobType BoundOptions enqueue aenqueue enqueue_many aenqueue_many job_of Signature "
+            "owned_by current_owner NOBODY"
+        ),
     ),
     "handles": (
         "Handles",

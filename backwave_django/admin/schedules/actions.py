@@ -126,6 +126,14 @@ def _build_form(*args: Any, **kwargs: Any) -> ActionForm:
     return ScheduleForm(*args, **kwargs)
 
 
+def _warn_of_rows(view: monitor.ScheduleView | None) -> list[str]:
+    if view is None or not view.follows:
+        return []
+    if "at" in view.follows:
+        return [_("That job only looks for rows whose time has come, so no row gets an extra run.")]
+    return [_("That job gives every row of the schedule an extra run.")]
+
+
 def _warn_if_no_schedulable_types(_view: monitor.ScheduleView | None) -> list[str]:
     if schedulable_types():
         return []
@@ -181,6 +189,7 @@ ACTIONS: Final[tuple[Action[monitor.ScheduleView], ...]] = (
         permission="trigger_schedule",
         label=gettext_lazy("Run schedule now"),
         effect=gettext_lazy("The schedule enqueues one job now. Its next runs stay as planned."),
+        warnings=_warn_of_rows,
         applies_to=lambda view: view.status is not monitor.ScheduleStatus.RETIRED,
         run=_make_action_handler(
             operations.trigger_schedule,

@@ -21,6 +21,7 @@ lazy from backwave_django.admin.schedules.pages import build_schedule_row, sched
 lazy from backwave_django.monitor.schedules import MAX_EXTRA_SCHEDULES
 
 DEFINED_IN_CODE_NOTE: Final = gettext_lazy("This schedule is defined in code. Change it there.")
+_WALKS_SHOWN: Final = 3
 
 
 class ScheduleAdmin(SinglePageListAdmin, RowActionsAdmin):
@@ -74,13 +75,18 @@ class ScheduleAdmin(SinglePageListAdmin, RowActionsAdmin):
         """Return the context of a schedule's page, with its next and its last runs."""
         name = target.schedule.name
         manual_runs = monitor.read_manual_runs(target.schedule)
-        runs = sorted([*manual_runs, *target.runs], key=lambda run: run.scheduled_for, reverse=True)
+        own_runs = target.walks if target.follows else target.runs
+        runs = sorted([*manual_runs, *own_runs], key=lambda run: run.scheduled_for, reverse=True)
+        walks: list[monitor.ScheduledRun] = []
+        if target.follows:
+            walks, runs = runs[:_WALKS_SHOWN], list(target.runs)
         return {
             **schedule_page_context(
                 target, clock=clock, sees_arguments=can_view_sensitive_data(request)
             ),
             "title": name,
             "runs": [(*self._build_run_row(run, clock), run in manual_runs) for run in runs],
+            "walks": [(*self._build_run_row(run, clock), run in manual_runs) for run in walks],
             "pause": _describe_pause(request, target, clock=clock),
             "in_code": DEFINED_IN_CODE_NOTE if target.is_defined_in_code else "",
             "buttons": self.get_action_buttons(request, target, target.schedule),

@@ -13,6 +13,7 @@ from msgspec import Struct
 from backwave_django import monitor
 from backwave_django.admin.display import cells
 from backwave_django.admin.display.charts import Chart, recent_runs_chart
+from backwave_django.admin.schedules import rows
 from backwave_django.core.celery_names import readable_job_name
 from backwave_django.core.cron import load_timezone
 from backwave_django.core.errors import InvalidOption
@@ -59,12 +60,13 @@ class ScheduleListRow(Struct, frozen=True):
 def build_schedule_row(view: ScheduleView, *, clock: datetime) -> ScheduleListRow:
     """Return the list row of a schedule."""
     row = view.schedule
+    zone = rows.describe_zone(view) if view.follows else row.timezone
     return ScheduleListRow(
         name=row.name,
-        wire_name=row.wire_name,
+        wire_name=view.follows.get("job", row.wire_name),
         queue=row.queue,
         rule=view.rule,
-        raw=f"{view.raw} {row.timezone}" if row.cron else view.raw,
+        raw=f"{view.raw} {zone}" if row.cron or "cron" in view.follows else view.raw,
         badge=cells.badge(*_STATUS_BADGES[view.status], view.label),
         notes=tuple(_status_notes(view)),
         next_at=_format_next_run(view.next_at, row.timezone, clock=clock),
@@ -91,6 +93,9 @@ def schedule_page_context(
         "waiting": monitor.describe_waiting_runs(row.name, at_least=2 if view.next_at else 1),
         "badge": list_row.badge,
         "facts": tuple(_schedule_summary_fields(view, clock)),
+        "row_counts": tuple(rows.iter_count_fields(view, clock=clock)) if view.follows else (),
+        "row_links": rows.build_job_queries(view) if view.follows else (),
+        "polls": bool(view.follows) and row.no_overlap,
         "next_runs": [
             (
                 cells.relative_time_html(run_at, now=clock),
@@ -113,8 +118,12 @@ def _status_notes(view: ScheduleView) -> Iterator[str]:
     if view.status is monitor.ScheduleStatus.OVERDUE:
         yield _("The last scheduled run did not start. Start a pump that knows this job type.")
     if view.status is monitor.ScheduleStatus.FAILING:
-        yield _("The last scheduled runs failed.")
-    if view.missed_at is not None:
+        stuck = _("The last walk has failed or is still waiting, so rows get no runs.")
+        yield stuck if view.is_walk_stuck else _("The last scheduled runs failed.")
+    if view.missed_at is not None and view.follows:
+        text = _("Rows missed their runs, most recently at %(at)s.")
+        yield text % {"at": cells.format_exact_time(view.missed_at)}
+    elif view.missed_at is not None:
         yield _("The run scheduled for %(at)s was skipped.") % {
             "at": cells.format_exact_time(view.missed_at)
         }
@@ -123,7 +132,7 @@ def _status_notes(view: ScheduleView) -> Iterator[str]:
         yield text % {"what": ", ".join(view.drift)}
 
 
-def _schedule_summary_fields(view: ScheduleView, clock: datetime) -> Iterator[tuple[str, object]]:
+def _rule_fields(view: ScheduleView) -> Iterator[tuple[str, object]]:
     row = view.schedule
     yield _("Rule"), f"{view.rule or '-'} · {view.raw}"
     yield _("Time zone"), row.timezone
@@ -137,6 +146,11 @@ def _schedule_summary_fields(view: ScheduleView, clock: datetime) -> Iterator[tu
     overlap = _("skip if unfinished")
     yield _("Overlap"), overlap if row.no_overlap else _("allowed")
     yield _("Skipped"), _describe_skipped_runs(view)
+
+
+def _schedule_summary_fields(view: ScheduleView, clock: datetime) -> Iterator[tuple[str, object]]:
+    row = view.schedule
+    yield from rows.iter_rule_fields(view) if view.follows else _rule_fields(view)
     if view.is_defined_in_code:
         # Only a schedule that code has saved at run time has a ``shape``.
         yield _("Saved by") if row.shape else _("Declared in code by"), row.owner
@@ -159,6 +173,8 @@ def _describe_skipped_runs(view: ScheduleView) -> str:
         return cells.EMPTY_CELL
     text = ngettext("%(count)s run", "%(count)s runs", row.skipped)
     reason = _SKIP_REASON_LABELS.get(row.last_skip_reason or "", "")
+    if view.follows and row.last_skip_reason == SkipReason.MISSED:
+        reason = _("no worker started it in time")
     params = {
         "count": format_number(row.skipped),
         "at": cells.format_exact_time(row.last_skipped_at),

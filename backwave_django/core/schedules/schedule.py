@@ -36,6 +36,8 @@ INHERITED_OPTIONS_TAG = "backwave.follows"
 NO_RUN_LEFT = "no run is left before its end"
 #: How the problem of a schedule begins if no pump can enqueue its job.
 UNKNOWN_JOB_TYPE_PROBLEM = "no pump knows the job type"
+#: How the job name of a walk begins, which reads the rows of a schedule with ``each``.
+WALK_PREFIX = "backwave.walk."
 
 
 class CatchUp(StrEnum):
@@ -81,6 +83,16 @@ class ScheduleSpec(Struct, frozen=True, kw_only=True):
     even_if_closed: bool = False
     catch_up: str = CatchUp.SKIP
     no_overlap: bool = False
+
+    @property
+    def is_walk(self) -> bool:
+        """Whether the schedule has ``each``. Its own jobs then only read the rows."""
+        return self.wire_name.startswith(WALK_PREFIX)
+
+    @property
+    def polls(self) -> bool:
+        """Whether its rule only says how often a walk looks for rows whose time has come."""
+        return self.is_walk and self.no_overlap
 
     def split_tags_and_followed_options(self) -> tuple[str, str]:
         """Return the tags for the schedule's jobs, and which options follow the job type's."""
@@ -134,6 +146,9 @@ class ScheduleRow(Struct, frozen=True, kw_only=True):
 
     ``shape`` is empty unless code has saved the schedule at run time. Saved schedules have the same
     shape if they differ in their rules and in the values of their arguments only.
+
+    With ``each``, ``skipped`` and ``missed_at`` count the runs of rows, and ``resumed_at`` is the
+    end of the last pause or retirement, during which no run counts as missed.
     """
 
     spec: ScheduleSpec
@@ -149,6 +164,7 @@ class ScheduleRow(Struct, frozen=True, kw_only=True):
     problem: str = ""
     missed_at: datetime | None = None
     shape: str = ""
+    resumed_at: datetime | None = None
 
     @property
     def name(self) -> str:

@@ -53,12 +53,11 @@ def apply_decision(
     ):
         return None, ScheduledRunStatus.STALE
     updated = replace(
-        row,
-        cursor=decision.cursor,
-        next_at=decision.next_at,
-        problem=decision.problem,
-        skipped=row.skipped + decision.skipped,
+        row, cursor=decision.cursor, next_at=decision.next_at, problem=decision.problem
     )
+    if row.spec.is_walk:
+        return updated, _decide_walk(row, decision, is_taken=taken, is_walking=bool(unfinished))
+    updated = replace(updated, skipped=row.skipped + decision.skipped)
     if row.spec.job_owner in closed_owners and not row.spec.even_if_closed:
         return _skip_runs_of_closed_owner(updated, decision), ScheduledRunStatus.CLOSED
     if decision.skipped_at is not None:
@@ -72,6 +71,15 @@ def apply_decision(
         updated = _with_last_skip(updated, decision.scheduled_time, SkipReason.OVERLAP)
         return updated, ScheduledRunStatus.OVERLAPPED
     return replace(updated, missed_at=None), ScheduledRunStatus.ENQUEUED
+
+
+def _decide_walk(
+    row: ScheduleRow, decision: ScheduleDecision, *, is_taken: bool, is_walking: bool
+) -> ScheduledRunStatus:
+    """Return whether a walk is enqueued. Skipping one loses nothing, as the next makes up."""
+    if decision.scheduled_time is None or is_taken or (row.spec.polls and is_walking):
+        return ScheduledRunStatus.NO_RUN
+    return ScheduledRunStatus.ENQUEUED
 
 
 def _may_wait_for(unfinished: Sequence[UnfinishedJob]) -> bool:
@@ -115,7 +123,7 @@ def apply_declaration(
     if row.retired_at is None:
         updated = _apply_new_spec(row, spec, now=now)
     else:
-        updated = replan_from_now(replace(row, spec=spec, retired_at=None, missed_at=None), now=now)
+        updated = _restart(replace(row, spec=spec, retired_at=None, missed_at=None), now=now)
     return updated, ScheduleSyncResult(
         spec.name, ScheduleSyncStatus.UPDATED, ", ".join(changed_fields)
     )
@@ -297,7 +305,12 @@ def resume(row: ScheduleRow, *, now: datetime) -> tuple[ScheduleRow | None, Acti
         return None, ActionResult.REFUSED, "the schedule is retired"
     if row.enabled:
         return None, ActionResult.REFUSED, "the schedule is not paused"
-    return replan_from_now(replace(row, enabled=True), now=now), ActionResult.DONE, ""
+    return _restart(replace(row, enabled=True), now=now), ActionResult.DONE, ""
+
+
+def _restart(row: ScheduleRow, *, now: datetime) -> ScheduleRow:
+    """Return a schedule that continues from ``now``, after a pause or its retirement."""
+    return replan_from_now(replace(row, resumed_at=now if row.spec.is_walk else None), now=now)
 
 
 def trigger_check_result(row: ScheduleRow, *, overlaps: bool) -> tuple[ActionResult, str]:
@@ -383,7 +396,8 @@ def _apply_new_spec(row: ScheduleRow, spec: ScheduleSpec, *, now: datetime) -> S
     if row.spec.rule == spec.rule or _new_dates_keep_next_run(row, spec, cursor=cursor):
         return updated
     runs_at_start = cursor < now
-    if row.enabled and row.next_at is not None and row.next_at <= now and not runs_at_start:
+    loses_due_run = row.enabled and not runs_at_start and not row.spec.polls
+    if loses_due_run and row.next_at is not None and row.next_at <= now:
         updated = replace(updated, skipped=row.skipped + 1, missed_at=row.next_at)
         updated = _with_last_skip(updated, row.next_at, SkipReason.CHANGED)
     return replan_from_now(updated, now=cursor)

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from backwave_django.core.celery_names import readable_job_name
 from backwave_django.core.errors import ConfigurationError, InvalidOption
+from backwave_django.core.schedules.schedule import WALK_PREFIX
 from backwave_django.jobs.declare.job_type import Declaration
 from backwave_django.jobs.declare.options import SETTINGS_PARSERS_BY_OPTION, build_declaration
 from backwave_django.jobs.declare.registry import AnyJobType
@@ -18,10 +19,14 @@ lazy from backwave_django.jobs.declare.retention import narrow_wildcard_retentio
 
 
 def matches_any_name(pattern: str, names: Iterable[str]) -> bool:
-    """Return whether ``pattern``, a key of ``JOB_OPTIONS``, matches one of ``names``."""
+    """Return whether ``pattern``, a key of ``JOB_OPTIONS``, matches one of ``names``.
+
+    A wildcard that is meant for the project's jobs does not match the walks of its schedules.
+    """
     return any(
         fnmatchcase(name, pattern) or fnmatchcase(readable_job_name(name), pattern)
         for name in names
+        if pattern.startswith(WALK_PREFIX) or not name.startswith(WALK_PREFIX)
     )
 
 

@@ -33,6 +33,7 @@ from backwave_django.core.lifecycle.outcomes import UnroutableReason
 from backwave_django.core.lifecycle.retention import DeclaredPeriods
 from backwave_django.core.lifecycle.retries import Retry, RetryPolicies
 from backwave_django.core.limits.keys import DeclaredLimits, LimitSpec, LimitTable, queue_key
+from backwave_django.core.schedules.schedule import WALK_PREFIX
 from backwave_django.jobs.declare.job_type import JobType, is_redeclared_by_reload
 from backwave_django.jobs.enqueue.limits import is_kept
 from backwave_django.jobs.handles import JobHandle
@@ -216,7 +217,8 @@ class JobTypeRegistry:
         self._register_auto_named_types()
         with self._lock:
             by_wire_name = {job_type.wire_name: job_type for job_type in self._by_name.values()}
-        return tuple(by_wire_name[name] for name in sorted(by_wire_name) if name != MAIL_TYPE)
+        names = (name for name in sorted(by_wire_name) if not name.startswith(WALK_PREFIX))
+        return tuple(by_wire_name[name] for name in names if name != MAIL_TYPE)
 
     def payload_versions(self) -> tuple[tuple[str, int], ...]:
         """Return each job name and alias with its newest supported payload version."""
@@ -317,7 +319,8 @@ class JobTypeRegistry:
 
     def queues(self) -> frozenset[str]:
         """Return the default queues of all job types."""
-        return frozenset(job_type.queue for _, job_type in self._iter_by_name())
+        types = self._iter_by_name()
+        return frozenset(each.queue for name, each in types if not name.startswith(WALK_PREFIX))
 
     def _iter_by_name(self) -> Iterator[tuple[str, AnyJobType]]:
         self.load()

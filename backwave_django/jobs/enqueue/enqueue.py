@@ -381,6 +381,42 @@ class BoundOptions[**P, R]:
         )
 
 
+def enqueue_many(signatures: Iterable[Signature], /) -> list[JobHandle]:
+    """Enqueue jobs that each have their own type and options, atomically and in bulk.
+
+    The handles are in the order of the signatures, and jobs with the same unique key are enqueued
+    in that order. Raises the same errors as ``JobType.enqueue``. Nothing has been written then.
+
+    >>> handles = backwave.enqueue_many([add.s(1, 2), add.options(priority=5).s(3, 4)])
+    >>> [handle.wait(5).output for handle in handles]
+    [3, 7]
+    """
+    now = cache(_read_database_clock)
+    jobs = []
+    items: Iterable[object] = signatures
+    for number, signature in enumerate(items, start=1):
+        if not isinstance(signature, Signature):
+            hint = f"item {number} must be a call such as job.s(42) or job.options(...).s(42)"
+            raise InvalidOption("signatures", type(signature).__name__, hint)
+        try:
+            jobs.append(signature._build_job(now))  # noqa: SLF001 - not for users
+        except UsageError as error:
+            error.add_note(f"in call {number} of enqueue_many")
+            raise
+    results = _insert_jobs(jobs) if jobs else ()
+    return [set_enqueued(JobHandle(enqueued.id), enqueued) for enqueued in results]
+
+
+async def aenqueue_many(signatures: Iterable[Signature], /) -> list[JobHandle]:
+    """``enqueue_many`` for async code.
+
+    >>> from asgiref.sync import async_to_sync
+    >>> len(async_to_sync(backwave.aenqueue_many)([add.s(1, 2), add.s(3, 4)]))
+    2
+    """
+    return await sync_to_async(enqueue_many)(signatures)
+
+
 def _warn_of_parameter_names(job_type: _EnqueueableJobType, options: Options) -> None:
     names = job_type.parameters.names
     meant_by_tags = [

@@ -5,9 +5,9 @@ remembers the tenant in which it was created, and refuses to be enqueued in anot
 remembers the ``owned_by`` block around it, so that its job gets that owner after the block too.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from datetime import timedelta
+from datetime import datetime, timedelta
 from inspect import currentframe
 from typing import TYPE_CHECKING, Any, NoReturn, Protocol
 
@@ -51,6 +51,7 @@ class _JobTypeWithOptions(Protocol):
         args: tuple[Any, ...],
         kwargs: Mapping[str, Any],
         *,
+        now: Callable[[], datetime] | None = None,
         include_carried_values: bool = True,
     ) -> NewJob: ...
     def enqueue(self, *args: Any, **kwargs: Any) -> JobHandle: ...
@@ -116,9 +117,13 @@ class Signature[R = Any]:
 
         Raises the same errors as ``enqueue``.
         """
+        return self._build_job(None)
+
+    def _build_job(self, now: Callable[[], datetime] | None) -> NewJob:
+        """``new_job`` with the clock from which a delay counts."""
         self._check_same_tenant()
         with resume_block(self._block):
-            return self.caller.new_job(self.args, self.kwargs)
+            return self.caller.new_job(self.args, self.kwargs, now=now)
 
     def _check_same_tenant(self) -> None:
         """Raise ``InvalidOption`` if this signature was created in another tenant."""

@@ -17,7 +17,7 @@ import sys
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sized
 from contextlib import AbstractContextManager, contextmanager, suppress
 from contextvars import ContextVar
-from datetime import datetime, timedelta
+from datetime import datetime, timedelta, tzinfo
 from decimal import Decimal
 from enum import Enum
 from functools import cached_property
@@ -36,13 +36,20 @@ from backwave_django.core.durations import Duration, as_timeout
 from backwave_django.core.errors import InvalidOption, UsageError
 from backwave_django.core.lifecycle.job import IfDuplicate, LeasedJob, NewJob
 from backwave_django.core.lifecycle.states import JobState
-from backwave_django.core.signals import Cancelled, HasLimitKey
+from backwave_django.core.signals import Cancelled, HasLimitKey, Snooze
 from backwave_django.core.strings import dict_or_empty
 from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.payload.values import encode_value
 from backwave_django.jobs.runtime.ancestors import Ancestor, JobAncestors, JobTypeWithOutput
 from backwave_django.jobs.runtime.cancellation import AttemptSignals
-from backwave_django.jobs.tags import RERUN_OF_TAG, TagValue, encode_tags, validate_tags
+from backwave_django.jobs.tags import (
+    CANCEL_REASON_TAG,
+    OUTSIDE_WINDOW,
+    RERUN_OF_TAG,
+    TagValue,
+    encode_tags,
+    validate_tags,
+)
 from backwave_django.logs import current_job_context, current_job_log
 lazy from backwave_django.jobs.runtime.checkpoints import AttemptCheckpoints
 lazy from backwave_django.jobs.runtime.durable.steps import DurableSteps
@@ -52,6 +59,7 @@ lazy from backwave_django.jobs.runtime.durable.waits import (
     PendingWait,
 )
 lazy from backwave_django.jobs.runtime.progress import AttemptProgress, SendProgress
+lazy from backwave_django.jobs.runtime.quiet_hours import is_too_late, parse_window
 lazy from backwave_django.jobs.runtime.remembered_calls import RememberedCall
 
 
@@ -92,8 +100,12 @@ class JobContext:
         checkpoints: Callable[[], AttemptCheckpoints],
         spend: Callable[[HasLimitKey | str, int], None] | None = None,
         throttle: Callable[[], Throttle | None] = lambda: None,
+        clock: Callable[[], datetime] | None = None,
+        outer: JobContext | None = None,
     ) -> None:
         self._job = job
+        self._clock = clock
+        self._outer = outer  # The job that has called this function directly.
         self._is_stored = stored  # False if the function was called directly, without a job row.
         self._signals = signals
         self._open_services = services
@@ -273,6 +285,26 @@ class JobContext:
         reason = await self._signals.asleep(seconds)
         if reason:
             raise Cancelled(reason)
+
+    def only_during(self, window: str, *, timezone: str | tzinfo | None = None) -> None:
+        """Go on only inside ``window``, such as ``"08:00-20:00"`` or ``"Mon-Fri 09:00-17:00"``.
+
+        The syntax is that of ``WINDOWS``. An empty ``timezone`` means ``TIME_ZONE``. Outside the
+        window, this raises ``Snooze`` until it opens, so call it before the work. Each retry asks
+        again. If the window opens only after the job's deadline, the job is cancelled instead.
+
+        If you call the function outside any job, it goes on at any time. Raises ``InvalidOption``.
+        """
+        parsed = parse_window(window, timezone)
+        if self._outer is not None:
+            self._outer.only_during(window, timezone=timezone)
+        if self._clock is None or (opens_at := parsed.opens_at(self._clock())) is None:
+            return
+        if not is_too_late(opens_at, [job.deadline for job in self._job.jobs]):
+            raise Snooze(opens_at)
+        if not self._job.followers:  # A shared call is divided until each job decides alone.
+            self._added_tags[CANCEL_REASON_TAG] = OUTSIDE_WINDOW
+        raise Cancelled(f"the window {parsed} opens only after the job's deadline")
 
     def throttle(self, limit: HasLimitKey | str, amount: float | Decimal | None = None) -> None:
         """Wait until the rate of ``limit`` allows a call, and count that call.

@@ -36,6 +36,7 @@ def direct_call_context(wire_name: str, *, queue: str) -> Iterator[JobContext]:
             services=open_services,
             progress=lambda _done, _total, _message, _data: None,
             stored=False,
+            outer=outer_context,
             spend=None if outer_context is None else outer_context.spend,
             throttle=lambda: None if outer_context is None else get_throttle(outer_context),
             checkpoints=lambda: checkpoints.AttemptCheckpoints(

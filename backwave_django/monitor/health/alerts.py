@@ -599,7 +599,19 @@ def _schedule_alerts(
             remedy %= {"name": view.schedule.wire_name, "command": command}
             may_wait = clock - view.schedule.next_at < _get_allowed_lateness(view, pumps)
             yield new_alert("overdue", text, remedy, about, mild=may_wait)
-        if view.missed_at is not None:
+        elif view.status is ScheduleStatus.FAILING and view.is_walk_stuck:
+            text = _("Schedule %(schedule)s cannot walk its rows, so they get no runs.") % params
+            remedy = _("In the admin, open the schedule's last walk to see why it fails or waits.")
+            yield new_alert("schedule", text, remedy, about)
+        if view.missed_at is not None and view.follows:
+            params["at"] = format_instant(view.missed_at, now=clock)
+            text = _("Rows of schedule %(schedule)s missed their runs, most recently %(at)s.")
+            remedy = _(
+                "Their windows closed before a worker could start them. In the admin, requeue any "
+                "expired jobs that you still want, and acknowledge the skipped run."
+            )
+            yield new_alert("missed", text % params, remedy, about)
+        elif view.missed_at is not None:
             params["at"] = format_instant(view.missed_at, now=clock)
             text = _("Schedule %(schedule)s skipped a run. It was due %(at)s.") % params
             remedy = _(

@@ -64,6 +64,7 @@ from backwave_django.monitor.pumps import (
     read_pump_views,
 )
 from backwave_django.monitor.remedies import hanging_job_advice
+from backwave_django.monitor.row_schedules import describe_cancellation
 from backwave_django.monitor.starts import count_starts
 from backwave_django.monitor.stats.counts import COUNT_LIMIT, CappedCount
 from backwave_django.monitor.waits import describe_wait
@@ -265,6 +266,8 @@ def _describe_end(job: Job, closing: Closing | None, clock: datetime) -> str:
         text %= {"job": edge.child_id}
     elif closing is not None:
         text = _describe_end_by_closing(job, closing, clock)
+    elif cancellation := describe_cancellation(job):
+        text = cancellation
     else:
         may_have_error = job.state != JobState.SUCCEEDED
         text = describe_how_job_ended(job, _read_last_outcome(job) if may_have_error else None)

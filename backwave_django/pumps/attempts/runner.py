@@ -9,6 +9,7 @@ An attempt passes through these stages. An async job uses the async versions, su
 4. ``AttemptScopes.run`` gives it context variables, services and database connections.
 5. ``_run_with_carried_values`` applies the ``CARRY`` values, such as the tenant.
 6. ``_prepare_execution`` starts the log, decodes and upcasts the arguments, and builds ``ctx``.
+   For a schedule with ``each``, ``RowCheck`` then looks the job's row up again.
 7. ``AtomicRunner.run`` begins the transaction of an atomic job, and commits its success.
 8. ``JobExecution.run`` calls the middleware and the function, and turns the result into an event.
 9. The scope closes, and ``_notify_ended_or_discarded`` tells the observers.
@@ -55,6 +56,7 @@ from backwave_django.jobs.runtime.context import JobContext
 from backwave_django.jobs.tags import (
     CARRY_TAG_PREFIX,
     OBSERVER_TAG_PREFIX,
+    ROW_RUN_TAG,
     causing_observers,
     get_causing_observer_names,
 )
@@ -97,6 +99,7 @@ from backwave_django.pumps.reporting.tracebacks import failure_from_exception
 from backwave_django.pumps.reporting.variables import log_error_without_secrets
 from backwave_django.pumps.retries import decide_retry, is_final_timeout
 from backwave_django.pumps.sessions.backoff import current_signals
+lazy from backwave_django.pumps.attempts.row_checks import RowCheck, has_row_jobs
 
 logger = SafeLogger("backwave.job")
 
@@ -448,6 +451,12 @@ class AttemptRunner:
             return execution
         # The job's owner must also apply in an event loop that an earlier job has left behind.
         this_thread.scope = owner_scope.get()
+        job = assignment.job
+        check = None
+        if ROW_RUN_TAG in job.tags or (job.followers and has_row_jobs(job)):
+            check = RowCheck(execution)
+            if refusal := self._check_rows(check, execution):
+                return refusal
         ended: e.AttemptEnded
         if assignment.permit is not None and has_one_writer():
             ended = self._run_with_permit_in_hand(execution, assignment.permit)
@@ -457,7 +466,16 @@ class AttemptRunner:
             ended = execution.run()
         if execution.job_type.listener is not None and isinstance(ended, e.SUCCESS_EVENTS):
             execution.notify_success()
-        return ended
+        return check.after_attempt(ended) if check and check.may_be_retried(ended) else ended
+
+    def _check_rows(self, check: RowCheck, execution: JobExecution) -> e.AttemptEnded | None:
+        """Return the end of an attempt that must not start because of its rows, or ``None``."""
+        try:
+            return check.before_attempt()
+        except Exception as error:  # ``each`` is the author's code
+            return self._fail_outside_job_function(
+                execution.assignment, error, started_at=execution.started_at, log=execution.log
+            )
 
     def _run_atomically(self, execution: JobExecution) -> e.AttemptEnded:
         return self._atomic_runner.run(
@@ -496,7 +514,16 @@ class AttemptRunner:
             execution = await sync_to_async(prepare)()  # an upcast may use the database
         if not isinstance(execution, JobExecution):
             return execution
-        return await execution.arun()
+        job = assignment.job
+        if not (ROW_RUN_TAG in job.tags or (job.followers and has_row_jobs(job))):
+            return await execution.arun()
+        check = RowCheck(execution)
+        if refusal := await sync_to_async(self._check_rows)(check, execution):
+            return refusal
+        ended = await execution.arun()
+        if check.may_be_retried(ended):
+            return await sync_to_async(check.after_attempt)(ended)
+        return ended
 
     def _prepare_execution(
         self,
@@ -599,6 +626,7 @@ class AttemptRunner:
             checkpoints=checkpoints,
             spend=lambda limit, amount: self._spender.spend(job, assignment.signals, limit, amount),
             throttle=lambda: AttemptThrottle(assignment, self._spender, self._clock),
+            clock=self._clock.now,
         )
 
     def _get_remaining_lease_time(self, assignment: Assignment) -> timedelta:

@@ -25,6 +25,7 @@ from backwave_django.core.lifecycle.leases import PumpInfo
 from backwave_django.core.lifecycle.outcomes import Failure, OutcomeKind
 from backwave_django.core.lifecycle.retries import RetryDecision, plan_retry
 from backwave_django.core.lifecycle.stacks import StackSample
+from backwave_django.core.schedules.schedule import WALK_PREFIX
 from backwave_django.core.signals import RetryWithCall
 from backwave_django.jobs.masking.quotes import get_attempt_secrets
 from backwave_django.jobs.payload.extended_types import MASK
@@ -145,6 +146,8 @@ class AttemptLogger(AttemptObserver):
             return
         event = end.event
         job = end.job
+        if end.kind is OutcomeKind.SUCCEEDED and job.wire_name.startswith(WALK_PREFIX):
+            return  # A walk logs what it has found, if anything.
         phrase, phrase_args = _describe_end(end)
         limiter = self._info_limiter if level == logging.INFO else self._failure_limiter
         if not phrase or not limiter.try_acquire():  # A failure has no phrase.

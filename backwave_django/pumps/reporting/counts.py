@@ -12,6 +12,7 @@ from backwave_django.core.lifecycle.attempt_counts import (
     AttemptCountAccumulator,
 )
 from backwave_django.core.lifecycle.outcomes import OutcomeKind
+from backwave_django.core.schedules.schedule import WALK_PREFIX
 from backwave_django.pumps.reporting.attempt_log import AttemptEnd, AttemptObserver
 
 
@@ -29,6 +30,9 @@ class AttemptCounter(AttemptObserver):
         """Count one attempt. The outcomes of a call are not known yet, unless it has committed."""
         if end.is_call and not isinstance(end.event, AttemptCommitted):
             return
+        is_routine = end.job.schedule and end.kind is OutcomeKind.SUCCEEDED and not end.job.spent
+        if is_routine and end.job.wire_name.startswith(WALK_PREFIX):
+            return  # A walk each minute would crowd out the project's jobs.
         jobs = end.job.jobs if end.is_call else (end.job,)
         with self._lock:
             for job in jobs:

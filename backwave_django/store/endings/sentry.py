@@ -77,7 +77,8 @@ def report_to_sentry(session: Session, ended_jobs: Iterable[EndedJob]) -> None:
             ended.cause in _REPORTED_CAUSES or ended.error_class == REFUSED_OUTPUT_ERROR_CLASS
         ):
             session.executor.on_commit(partial(events.report_failure_outside_attempt, ended))
-        if ended.scheduled_for and _sends_check_ins() and not _has_ended_before(session, ended):
+        is_tick = ended.schedule and ended.scheduled_for  # The job of a row has only the time.
+        if is_tick and _sends_check_ins() and not _has_ended_before(session, ended):
             session.executor.on_commit(partial(check_ins.close_check_in, ended))
 
 

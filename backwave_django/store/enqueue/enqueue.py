@@ -8,9 +8,11 @@ This module only chooses the path for a batch.
 
 from collections.abc import Callable, Sequence
 from typing import Final
+from uuid import UUID
 
 from backwave_django.core.errors import KeyOfOtherJobType, KeyOfOtherOwner, StoreUnavailable
 from backwave_django.core.lifecycle.job import LINE_POLICIES, EnqueueResult, IfDuplicate, NewJob
+from backwave_django.core.lifecycle.policy_groups import group_by_policy
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.logs import SafeLogger
 from backwave_django.store.enqueue.dependencies import enqueue_with_keys_and_parents
@@ -79,17 +81,11 @@ def enqueue_in_transaction(
 
     def try_enqueue(*, last_try: bool) -> Results:
         take_write_lock(session)  # The caller's transaction may only have read so far.
-        if IfDuplicate.SUPERSEDE in policies:
-            results = enqueue_and_supersede(session, jobs)
-        elif IfDuplicate.WAIT in policies:
-            results = join_lines(session, jobs, read_last_jobs(session, jobs)).results
-        elif policies or any(job.parents for job in jobs):
-            results = enqueue_with_keys_and_parents(session, jobs, last_try=last_try)
-        else:
-            results = _enqueue_simple_jobs(session, jobs)
-        # A duplicate with ``even_if_closed`` passes that option on to its holder.
-        if changed_keys := mark_holders(session, jobs, results):
-            raise UniqueKeyHoldersChanged(changed_keys)
+        by_job: dict[UUID, EnqueueResult] = {}
+        for group in group_by_policy(jobs):
+            of_group = _enqueue_group(session, group, last_try=last_try)
+            by_job.update(zip((job.id for job in group), of_group, strict=True))
+        results = tuple(by_job[job.id] for job in jobs)
         if finish is not None:
             finish(results)
         return results
@@ -109,6 +105,23 @@ def enqueue_in_transaction(
     # the child would wait for the next sweep, a pump's periodic check for finished parents.
     may_need_sweep = _awaits_stored_parent(jobs, results)
     _announce_new_jobs(session, jobs, results, may_need_sweep=may_need_sweep)
+    return results
+
+
+def _enqueue_group(session: Session, jobs: Sequence[NewJob], *, last_try: bool) -> Results:
+    """Insert jobs whose policies take the same path."""
+    policies = {job.if_duplicate for job in jobs if job.unique_key is not None}
+    if IfDuplicate.SUPERSEDE in policies:
+        results = enqueue_and_supersede(session, jobs)
+    elif IfDuplicate.WAIT in policies:
+        results = join_lines(session, jobs, read_last_jobs(session, jobs)).results
+    elif policies or any(job.parents for job in jobs):
+        results = enqueue_with_keys_and_parents(session, jobs, last_try=last_try)
+    else:
+        results = _enqueue_simple_jobs(session, jobs)
+    # A duplicate with ``even_if_closed`` passes that option on to its holder.
+    if changed_keys := mark_holders(session, jobs, results):
+        raise UniqueKeyHoldersChanged(changed_keys)
     return results
 
 

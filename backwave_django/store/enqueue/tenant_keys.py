@@ -101,8 +101,8 @@ def _pair_with_existing_jobs(
         job.unique_key: job for job in new.values() if job.if_duplicate is IfDuplicate.SUPERSEDE
     }
     if superseding:
-        _first_job, first_result = pairs[0]
-        is_cancelled = Q(cause=Cause.SUPERSEDED, terminal_at__gte=first_result.created_at)
+        began_at = min(result.created_at for _job, result in pairs if result.created_at)
+        is_cancelled = Q(cause=Cause.SUPERSEDED, terminal_at__gte=began_at)
         older = rows.filter(is_cancelled | Q(terminal_at=None), unique_key__in=superseding)
         collisions += [(superseding[key], pk) for key, pk in older.values_list("unique_key", "pk")]
     return collisions

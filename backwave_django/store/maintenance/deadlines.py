@@ -7,12 +7,14 @@ from uuid import UUID
 
 from backwave_django.core.lifecycle.outcomes import DEADLINE_FAILURE, OutcomeKind
 from backwave_django.core.lifecycle.states import Cause, JobState
+from backwave_django.jobs.tags import ROW_RUN_TAG
 from backwave_django.store.endings.failure_groups import record_failures_of_jobs
 from backwave_django.store.endings.finish import Ending
 from backwave_django.store.endings.settling import end_jobs
 from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import Statement
 from backwave_django.store.sql.steps import chain_statements, lock_by_ids_sql
+lazy from backwave_django.store.ledger import count_expired_runs
 
 
 class _JobPastDeadlineRow(NamedTuple):
@@ -20,10 +22,12 @@ class _JobPastDeadlineRow(NamedTuple):
     run: int
     spent: int
     fingerprint: str | None
+    tags: str
 
 
 _JOBS_PAST_DEADLINE_SQL: Final = """
-SELECT j.id, j.run, j.spent, j.fingerprint FROM {job} j{index:backwave_job_deadline}
+SELECT j.id, j.run, j.spent, j.fingerprint, {text:j.tags} AS tags
+FROM {job} j{index:backwave_job_deadline}
 WHERE j.state = 'scheduled' AND j.deadline IS NOT NULL AND j.deadline <= %(now)s
 ORDER BY j.deadline, j.id LIMIT %(limit)s
 """
@@ -34,7 +38,7 @@ TRY_LOCK_JOBS_PAST_DEADLINE: Final = Statement(
         _JOBS_PAST_DEADLINE_SQL,
         lock_by_ids_sql(
             "job",
-            columns=", t.run, t.spent, t.fingerprint",
+            columns=", t.run, t.spent, t.fingerprint, {text:t.tags} AS tags",
             extra_condition="AND t.state = 'scheduled' AND t.deadline <= %(now)s",
         ),
         rows=_JobPastDeadlineRow,
@@ -64,6 +68,8 @@ def expire_jobs_past_deadline(session: Session, *, limit: int, now: datetime) ->
         for job in jobs
     }
     end_jobs(session, endings, now=now)
+    if tags := [job.tags for job in jobs if not job.run and ROW_RUN_TAG in job.tags]:
+        count_expired_runs(session, tags, now=now)
     return len(jobs)
 
 

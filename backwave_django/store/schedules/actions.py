@@ -27,6 +27,7 @@ from backwave_django.store.schedules.runs import (
     rename_unfinished_jobs,
 )
 from backwave_django.store.sql.session import Session
+lazy from backwave_django.store.ledger import delete_ledger
 
 logger = SafeLogger("backwave.store")
 
@@ -129,6 +130,8 @@ def delete_schedule(
         before = after = transitions.to_audit_values(row)
         if result is ActionResult.DONE:
             remove_schedule(session, name)
+            if row.spec.is_walk:
+                delete_ledger(session, name)
             after = {}
         return _audit_and_build_result(
             audit, "delete", name, (result, detail), before=before, after=after
@@ -153,8 +156,9 @@ def trigger_schedule(
         )
         insert_and_announce_jobs(session, [job])
         # The new job makes up for a missed run, so it clears the alert about that, if there is one.
+        # A walk may not, so the alert about rows stays until somebody acknowledges it.
         updated, *_ = transitions.acknowledge_missed_run(row)
-        if updated is not None:
+        if updated is not None and not row.spec.is_walk:
             update_schedules(session, [updated])
         _audit_and_build_result(audit, "trigger", name, outcome, after={"job": str(job.id)})
         return ScheduleActionResult(name=name, result=result, job_id=job.id)

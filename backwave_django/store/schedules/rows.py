@@ -51,6 +51,7 @@ class _StoredSchedule(NamedTuple):
     problem: str
     missed_at: datetime | None
     shape: str
+    resumed_at: datetime | None
 
 
 class _NextRunRow(NamedTuple):

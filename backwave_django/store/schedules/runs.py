@@ -186,6 +186,8 @@ def _apply_decisions(
 
 def _log_skipped_runs(decision: ScheduleDecision, result: ScheduledRunStatus) -> None:
     """Log the runs that get no job: late ones, those in a skipped local hour, and overlaps."""
+    if decision.expected_row.spec.polls:
+        return
     if decision.skipped and result not in {ScheduledRunStatus.STALE, ScheduledRunStatus.CLOSED}:
         consequence = (
             "enqueued a later run" if result is ScheduledRunStatus.ENQUEUED else "enqueued no job"

@@ -38,6 +38,7 @@ from backwave_django.models import (
 )
 from backwave_django.models.choices import FAILING_STATES, TERMINAL_STATES
 from backwave_django.models.environment import Environment
+from backwave_django.models.ledger import Ledger, LedgerEntry
 from backwave_django.models.owner import ClosedOwner
 from backwave_django.models.queue import (
     Counter,
@@ -76,6 +77,8 @@ _MODELS_BY_PLACEHOLDER: Final[dict[str, type[models.Model]]] = {
     "reservation": Reservation,
     "action": OperatorAction,
     "schedule": Schedule,
+    "ledger": Ledger,
+    "ledger_entry": LedgerEntry,
     "retention_rule": RetentionRule,
     "closed_owner": ClosedOwner,
     "attempt_count": AttemptCount,

@@ -14,6 +14,7 @@ from backwave_django.core.lifecycle.dependencies import (
     sort_parents_first,
 )
 from backwave_django.core.lifecycle.job import EdgeMode, EnqueueResult, IfDuplicate
+from backwave_django.core.lifecycle.policy_groups import group_by_policy
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, Cause, JobState
 from backwave_django.core.lifecycle.workflows import FAILED_STATES
 from tests.support.memory_store.lines import (
@@ -59,10 +60,13 @@ def enqueue(tables: Tables, jobs: Sequence[NewJob]) -> tuple[EnqueueResult, ...]
     """Insert ``jobs``; see the contract."""
     _raise_if_parents_unknown(tables, {job.id: job for job in jobs})
     check_owners(tables, jobs, _find_blocking_ended_job)
-    marked_keys = find_marked_keys(tables, jobs)
-    results = _insert_jobs(tables, jobs)
-    pass_on_marks(tables, jobs, results, marked_keys)
-    return results
+    by_job: dict[UUID, EnqueueResult] = {}
+    for group in group_by_policy(jobs):
+        marked_keys = find_marked_keys(tables, group)
+        results = _insert_jobs(tables, group)
+        pass_on_marks(tables, group, results, marked_keys)
+        by_job.update(zip((job.id for job in group), results, strict=True))
+    return tuple(by_job[job.id] for job in jobs)
 
 
 def _insert_jobs(tables: Tables, jobs: Sequence[NewJob]) -> tuple[EnqueueResult, ...]:

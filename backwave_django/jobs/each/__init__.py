@@ -1,0 +1,1 @@
+"""Schedules that follow the rows of a queryset. Start with ``declaration``."""
