@@ -34,7 +34,7 @@ class OrderAdmin(BackwaveJobsAdminMixin, admin.ModelAdmin):
 class CustomerAdmin(BackwaveOwnerAdminMixin, admin.ModelAdmin):
     """Customers by name. Staff can stop and erase the jobs that a customer owns."""
 
-    list_display = ["name", "email"]
+    list_display = ["name", "email", "timezone"]
     search_fields = ["name", "email"]
 
 

@@ -4,7 +4,9 @@ import asyncio
 import csv
 import io
 import logging
+import os
 from datetime import timedelta
+from importlib import import_module
 from itertools import batched
 
 from django.core.mail import EmailMessage
@@ -22,6 +24,7 @@ logger = logging.getLogger(__name__)
 SOON = backwave.Retry(
     max_attempts=5, initial=timedelta(seconds=1), multiplier=2, maximum=timedelta(seconds=5)
 )
+TIME_TO_PAY = timedelta(days=3)
 CARRIER = backwave.Limit("parcel-carrier", 8, rate="5/second", strict=True, margin=0.25)
 
 
@@ -48,6 +51,7 @@ def charge(
     try:
         paid = gateway.charge(reference=order.number, amount=order.total, attempt=ctx.attempt)
     except CardDeclined as refusal:
+        Order.objects.filter(pk=order_id, pay_by=None).update(pay_by=timezone.now() + TIME_TO_PAY)
         raise backwave.GiveUp(str(refusal)) from refusal
     Payment.objects.get_or_create(
         reference=order.number,
@@ -224,3 +228,8 @@ def write_report(customer_id: int, day: int, ctx: backwave.JobContext = backwave
 def order_of(order_id: int) -> Order:
     found = Order.objects.select_related("customer").prefetch_related("lines__product")
     return found.get(pk=order_id)
+
+
+# These would walk in every test that opens a harness, so only ``demo --serve`` declares them.
+if os.environ.get("SHOP_SCHEDULES"):
+    import_module("testproject.shop.schedules")

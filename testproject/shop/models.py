@@ -10,6 +10,8 @@ class Customer(models.Model):
 
     name = models.CharField(max_length=120)
     email = models.EmailField(unique=True)
+    #: An IANA name, or empty for the shop's own zone.
+    timezone = models.CharField(max_length=64, blank=True, default="", db_default="")
 
     def __str__(self) -> str:
         return self.name
@@ -33,6 +35,8 @@ class Order(models.Model):
     customer = models.ForeignKey(Customer, on_delete=models.PROTECT, related_name="orders")
     placed_at = models.DateTimeField()
     receipt_sent_at = models.DateTimeField(null=True, blank=True)
+    #: When an order whose card was declined must be paid.
+    pay_by = models.DateTimeField(null=True, blank=True, db_index=True)
 
     class Meta:
         ordering = ["-placed_at", "number"]

@@ -1,6 +1,7 @@
 """Taking in orders: the rows and the jobs of an order commit together, or not at all."""
 
 from typing import Any
+from zlib import crc32
 
 from django.db import transaction
 
@@ -11,14 +12,17 @@ from testproject.shop.tasks import write_invoice
 
 #: A larger order waits for an approval. The demo's orders are all smaller.
 APPROVAL_ABOVE = 3_000
+#: The file of orders has no time zones, so each new customer gets one of these.
+ZONES = ("", "Europe/Lisbon", "America/New_York", "America/Los_Angeles", "Asia/Tokyo")
 
 
 def take_in(lines: list[Line]) -> Order | None:
     """Store one order and enqueue its jobs. ``None`` when it was taken in before."""
     head = lines[0]
     with transaction.atomic():
+        zone = ZONES[crc32(head.email.encode()) % len(ZONES)]
         customer, _ = Customer.objects.get_or_create(
-            email=head.email, defaults={"name": head.customer}
+            email=head.email, defaults={"name": head.customer, "timezone": zone}
         )
         order, is_new = Order.objects.get_or_create(
             number=head.order, defaults={"customer": customer, "placed_at": head.placed_at}

@@ -42,6 +42,10 @@ The gateway is back, and a pump is running. Try these in the admin:
    {address}job/?type=shop.track_parcel
 8. Order lines go to the search service in batches. It has rejected one. See its call's other jobs.
    {address}job/?type=shop.index_lines&state=dead_lettered
+9. Each customer gets a weekly summary in their own time zone. Press "Run schedule now".
+   {address}schedule/shop.weekly_summary/change/
+10. Each declined order gets a reminder. Move an order's "pay by" back a day, and it gets another.
+   {address}schedule/shop.remind_of_payment/change/
 
 To stop or erase the jobs of a customer, open that customer in the shop's part of the admin.
 """
@@ -92,6 +96,8 @@ class Command(BaseCommand):
             raise CommandError("interrupted", returncode=130) from None
 
     def _go_through(self, environ: dict[str, str], options: dict[str, Any]) -> None:
+        if options["serve"]:
+            environ["SHOP_SCHEDULES"] = "1"
         self._say(f"Setting up the shop in {environ['SHOP_VAR_DIR']}")
         _manage(environ, "migrate", "--verbosity", "0")
         _manage(environ, "shop_user", USER, PASSWORD)

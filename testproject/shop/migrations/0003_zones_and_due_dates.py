@@ -1,0 +1,16 @@
+from django.db import migrations, models
+
+
+class Migration(migrations.Migration):
+    dependencies = [("shop", "0002_shipments")]
+
+    operations = [
+        migrations.AddField(
+            "customer",
+            "timezone",
+            models.CharField(blank=True, db_default="", default="", max_length=64),
+        ),
+        migrations.AddField(
+            "order", "pay_by", models.DateTimeField(blank=True, db_index=True, null=True)
+        ),
+    ]
