@@ -68,6 +68,8 @@ def test_walk_starts_where_the_last_one_or_a_pause_has_ended():
 def test_only_a_schedule_that_was_running_is_continued():
     olds = [None, replace(ROW, enabled=False), replace(ROW, retired_at=NOW - HOUR), ROW]
     assert [r.continues_schedule(old, ROW) for old in olds] == [False, False, False, True]
+    bridge = replace(ROW, created_at=NOW - HOUR, retired_at=NOW)
+    assert r.continues_schedule(olds[2], ROW, [ROW, bridge])
 
 
 @pytest.mark.parametrize(("minutes", "after"), [(1, -120), (4, -240), (7, -540)])

@@ -22,6 +22,7 @@ lazy from backwave_django.monitor.schedules import MAX_EXTRA_SCHEDULES
 
 DEFINED_IN_CODE_NOTE: Final = gettext_lazy("This schedule is defined in code. Change it there.")
 _WALKS_SHOWN: Final = 3
+_ROW_JOBS_SHOWN: Final = 10
 
 
 class ScheduleAdmin(SinglePageListAdmin, RowActionsAdmin):
@@ -79,7 +80,7 @@ class ScheduleAdmin(SinglePageListAdmin, RowActionsAdmin):
         runs = sorted([*manual_runs, *own_runs], key=lambda run: run.scheduled_for, reverse=True)
         walks: list[monitor.ScheduledRun] = []
         if target.follows:
-            walks, runs = runs[:_WALKS_SHOWN], list(target.runs)
+            walks, runs = runs[:_WALKS_SHOWN], list(target.runs[:_ROW_JOBS_SHOWN])
         return {
             **schedule_page_context(
                 target, clock=clock, sees_arguments=can_view_sensitive_data(request)

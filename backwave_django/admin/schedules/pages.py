@@ -61,6 +61,9 @@ def build_schedule_row(view: ScheduleView, *, clock: datetime) -> ScheduleListRo
     """Return the list row of a schedule."""
     row = view.schedule
     zone = rows.describe_zone(view) if view.follows else row.timezone
+    next_at = _format_next_run(view.next_at, row.timezone, clock=clock)
+    if view.follows and row.no_overlap and view.next_at:  # The stored rule is that of its walks.
+        next_at = _("differs by row")
     return ScheduleListRow(
         name=row.name,
         wire_name=view.follows.get("job", row.wire_name),
@@ -69,7 +72,7 @@ def build_schedule_row(view: ScheduleView, *, clock: datetime) -> ScheduleListRo
         raw=f"{view.raw} {zone}" if row.cron or "cron" in view.follows else view.raw,
         badge=cells.badge(*_STATUS_BADGES[view.status], view.label),
         notes=tuple(_status_notes(view)),
-        next_at=_format_next_run(view.next_at, row.timezone, clock=clock),
+        next_at=next_at,
         runs=recent_runs_chart(view.runs),
         last=cells.state_badge(view.runs[0].state) if view.runs else cells.EMPTY_CELL,
         skipped=_describe_skipped_runs(view),

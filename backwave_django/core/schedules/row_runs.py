@@ -7,7 +7,7 @@ Times are whole seconds since 1970 here. A date counts as its midnight on a wall
 compared with the wall clock of its zone. For a datetime, that zone is UTC.
 """
 
-from collections.abc import Container
+from collections.abc import Container, Iterable
 from datetime import UTC, datetime, timedelta, tzinfo
 from enum import Enum, StrEnum, auto
 from hashlib import blake2b
@@ -151,11 +151,20 @@ def find_start_of_walk(ledger: Ledger, schedule: ScheduleRow) -> datetime:
     return max(since, schedule.resumed_at or since)
 
 
-def continues_schedule(old: ScheduleRow | None, new: ScheduleRow) -> bool:
-    """Return whether ``new`` has replaced ``old`` with no gap, and so makes up for its runs."""
+def continues_schedule(
+    old: ScheduleRow | None, new: ScheduleRow, unwalked: Iterable[ScheduleRow] = ()
+) -> bool:
+    """Return whether ``new`` has replaced ``old`` with no gap, and so makes up for its runs.
+
+    ``unwalked`` schedules may bridge the gap, as when a name has changed twice during an outage.
+    """
     if old is None or not old.enabled:
         return False
-    return old.retired_at is None or new.created_at - old.retired_at <= MISSED_RUN_THRESHOLD
+    covered_until = old.retired_at or new.created_at
+    for row in sorted(unwalked, key=lambda row: row.created_at):
+        if row.retired_at and row.created_at - covered_until <= MISSED_RUN_THRESHOLD:
+            covered_until = max(covered_until, row.retired_at)
+    return new.created_at - covered_until <= MISSED_RUN_THRESHOLD
 
 
 class Span(NamedTuple):

@@ -6,6 +6,7 @@ entries and jobs, but only if the ledger's revision has not changed. Otherwise i
 again.
 """
 
+import json
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime, timedelta, timezone, tzinfo
@@ -169,9 +170,20 @@ class Walk:
                 continue
             old = read_schedule(self._session, ledger.name)
             if old is None or old.owner == get_config().schedule_owner:
-                is_continued = continues_schedule(old, self._stored)
+                is_continued = continues_schedule(old, self._stored, self._read_unwalked())
                 return ledger if is_continued else ledger._replace(walked_at=None)
         return None
+
+    def _read_unwalked(self) -> list[ScheduleRow]:
+        """Return the project's schedules with the same job type that have no ledger."""
+        own = {"names": [self._stored.name], "owner": self._stored.owner}
+        rows = read_schedules(self._session, SELECT_SCHEDULES_BY_NAME_OR_OWNER, **own)
+        job_name = json.dumps(self._schedule.job_type.wire_name)
+        similar = {
+            row.name: row for row in rows if row.spec.is_walk and job_name in row.spec.payload
+        }
+        walked = ledgers.read_ledgers(self._session, similar) if similar else {}
+        return [row for name, row in similar.items() if name not in walked]
 
     def _is_kept_for_sibling(self, ledger: Ledger, rule: str) -> bool:
         """Return whether a ledger has the very rule of another schedule that still lacks one."""

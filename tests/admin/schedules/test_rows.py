@@ -84,5 +84,6 @@ def test_schedule_fails_with_the_jobs_of_its_rows(harness, job, admin_client):
     harness.advance(hours=10)
     view = monitor.read_schedule_view("visits", clock=harness.now)
     assert (view.status, view.drift) == ("failing", ())
-    assert "each row's zone" in read(admin_client, reverse("admin:backwave_schedule_changelist"))
+    listed = read(admin_client, reverse("admin:backwave_schedule_changelist"))
+    assert ("each row's zone" in listed, "differs by row" in listed) == (True, True)
     assert list(monitor.schedule_backlog_warnings("rows.page"))

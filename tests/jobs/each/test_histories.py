@@ -256,7 +256,7 @@ def play(kind, seeds, monkeypatch):
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", [HistoryWithAt, HistoryWithCron])
 def test_a_few_histories(own_schedules, monkeypatch, kind):
-    play(kind, range(5), monkeypatch)
+    play(kind, [0, 1, 2, 144, 339], monkeypatch)  # The last two change the name twice in an outage.
 
 
 @pytest.mark.long
