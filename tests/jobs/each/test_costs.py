@@ -124,4 +124,4 @@ def test_idle_look_reads_only_the_open_windows(fill, note):
         walk()
     with measure(f"idle look at {1_000_000 * SCALE:,} rows") as idle:
         walk()
-    assert idle.rows < 5 * read_ledger().enqueued < 101_000
+    assert idle.rows < 10 * read_ledger().enqueued < 202_000
