@@ -171,7 +171,7 @@ def _describe_json_parameter(job_type: JobType[..., Any], name: str) -> str:
     else:
         masked = mask_call(job_type.wire_name, (), {name: plain})[1][name]
         shown = json.dumps(masked, ensure_ascii=False)
-    return f"{text} {_('Default: %(default)s') % {'default': shown}}"
+    return text + " " + _("Default: %(default)s") % {"default": shown}
 
 
 def _list_types(annotation: Any) -> list[Any]:

@@ -35,9 +35,14 @@ from backwave_django.admin.display import cells
 from backwave_django.admin.job_types import PAUSE_ACTION, RESUME_ACTION
 from backwave_django.admin.jobs.actions import ACTIONS as JOB_ACTIONS
 from backwave_django.core.celery_names import readable_job_name
+from backwave_django.core.errors import InvalidOption
+from backwave_django.core.strings import strip_invisible
 from backwave_django.models import FailureGroup, Job
+from backwave_django.monitor.database import statement_timeout
 from backwave_django.monitor.formats import format_approximate_duration, format_number
+from backwave_django.store.sql.time_limits import StatementTimeout
 lazy from backwave_django.monitor.jobs.gatherers import is_part_failure, read_failures_of_parts
+lazy from backwave_django.monitor.owners import resolve_owner
 
 #: The maximum number of failures on the page.
 MAX_SHOWN: Final = 50
@@ -135,12 +140,38 @@ class FailureGroupAdmin(SinglePageListAdmin, ListOnlyAdmin, RowActionsAdmin):
     audit_target_kind = "failure"
 
     def get_list_context(self, request: HttpRequest, *, clock: datetime) -> dict[str, Any]:
-        """Return the template context: the largest failures by exception, acknowledged last."""
-        all_failures = monitor.read_failure_groups(now=clock)
+        """Return the template context, with the failures of all jobs or of one owner's jobs."""
+        typed_owner = strip_invisible(request.GET.get("owner", ""))
+        context: dict[str, Any] = {
+            "sees_jobs": has_perm(request, "view_job"),
+            "typed_owner": typed_owner,
+        }
+        if not typed_owner:
+            return context | self._build_failures_context(request, owner=None, clock=clock)
+        if not context["sees_jobs"]:
+            return context | {"problem": _("To filter by owner, you need “Can view job”.")}
+        try:
+            owner = resolve_owner(typed_owner)
+            with statement_timeout():
+                context |= self._build_failures_context(request, owner=owner, clock=clock)
+        except InvalidOption as error:
+            return context | {"problem": f"{error.option}={error.value}: {error.hint}"}
+        except StatementTimeout:
+            return context | {"problem": _("The query took longer than 3 seconds and was stopped.")}
+        status = monitor.read_owner_status(owner)
+        if status != "open":
+            context["owner_status"] = monitor.describe_owner_status(status)
+        return context
+
+    def _build_failures_context(
+        self, request: HttpRequest, *, owner: str | None, clock: datetime
+    ) -> dict[str, Any]:
+        """Return the largest failures by exception, the acknowledged ones last."""
+        all_failures = monitor.read_failure_groups(now=clock, owner=owner)
         rows = sorted(all_failures, key=lambda row: row.is_acknowledged)[:MAX_SHOWN]
         trials = monitor.read_trial_requeues(rows)
         sees_texts = can_view_all_errors([self.admin_site], request)
-        messages = monitor.read_failure_messages(rows) if rows and sees_texts else {}
+        messages = monitor.read_failure_messages(rows, owner=owner) if rows and sees_texts else {}
         samples = monitor.read_failure_samples(messages)
         paused = monitor.paused_types(clock=clock) if rows else {}
         errors: dict[str, list[FailureListRow]] = {}
@@ -148,7 +179,7 @@ class FailureGroupAdmin(SinglePageListAdmin, ListOnlyAdmin, RowActionsAdmin):
         for row in rows:
             extras = messages.get(row.key, ()), samples.get(row.key), trials.get(row.key)
             list_row = self._build_list_row(
-                request, row, *extras, is_paused=row.wire_name in paused, clock=clock
+                request, row, *extras, is_paused=row.wire_name in paused, owner=owner, clock=clock
             )
             list_row = replace(
                 list_row,
@@ -159,7 +190,6 @@ class FailureGroupAdmin(SinglePageListAdmin, ListOnlyAdmin, RowActionsAdmin):
         return {
             "errors": [_build_error_group(error, list_rows) for error, list_rows in errors.items()],
             "left_out": len(all_failures) - len(rows),
-            "sees_jobs": has_perm(request, "view_job"),
             "sees_texts": sees_texts,
             "has_permissions_for_texts": can_view_sensitive_data(request),
         }
@@ -190,9 +220,11 @@ class FailureGroupAdmin(SinglePageListAdmin, ListOnlyAdmin, RowActionsAdmin):
         trial: monitor.TrialRequeueResult | None,
         *,
         is_paused: bool,
+        owner: str | None,
         clock: datetime,
     ) -> FailureListRow:
-        query = urlencode({"type": row.wire_name, "fingerprint": row.fingerprint})
+        filters = {"type": row.wire_name, "fingerprint": row.fingerprint}
+        query = urlencode(filters if owner is None else filters | {"owner": owner})
         group = FailureGroup(pk=row.key, wire_name=row.wire_name, error_class=row.error)
         url = f"{self.url('changelist', model='job')}?{query}"
         shown_messages = messages[: monitor.MAX_MESSAGES]
@@ -309,9 +341,13 @@ def _permitted_bulk_actions(
 
     ``row`` is the ``failure`` itself, or one of its error messages.
     """
-    affected_by_action = {"run_now": row.retrying, "requeue": row.dead, "cancel": row.retrying}
-    # A requeue skips the steps of a workflow that was cancelled or restarted.
-    if failure.has_only_stopped_steps:
+    affected_by_action = {
+        "run_now": row.retrying,
+        "requeue": row.dead,
+        "dismiss": row.dead,
+        "cancel": row.retrying,
+    }
+    if failure.has_nothing_to_requeue:
         del affected_by_action["requeue"]
     actions = {action.name: action for action in JOB_ACTIONS}
     return [

@@ -216,6 +216,10 @@ class JobTypeAdmin(SinglePageListAdmin, RowActionsAdmin):
         description = _describe_job_type(target)
         queue = target.declared.queue if target.declared else ""
         description.append(describe_type_retention(target.name, queue=queue))
+        if target.declared and not RUN_NOW_ACTION.applies_to(target):
+            description.append(
+                _("To run or correct its jobs in the admin, declare it with schedulable=True.")
+            )
         notes = [
             *_describe_pause(target, clock=clock),
             *describe_isolation(target.name, clock=clock),

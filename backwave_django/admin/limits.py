@@ -5,6 +5,7 @@ An operator's limit overrides the one from the code or the settings.
 
 from collections.abc import Mapping, Sequence
 from datetime import datetime
+from functools import partial
 from typing import Any, Final
 
 from django import forms
@@ -38,6 +39,7 @@ from backwave_django.core.limits.keys import (
 )
 from backwave_django.core.limits.rates import is_strict, parse_stored_rate
 from backwave_django.models import Limit
+lazy from backwave_django.admin.display.links import link_ids
 lazy from backwave_django.monitor.keepers import describe_keepers
 lazy from backwave_django.monitor.limits import unknown_key_warnings
 
@@ -229,7 +231,11 @@ class LimitAdmin(SinglePageListAdmin, ListOnlyAdmin, RowActionsAdmin):
         rows = [self._build_list_row(request, view) for view in limits]
         if has_perm(request, "view_job"):
             keepers = _describe_keepers_of_first_keys(limits, clock=clock)
-            rows = [{**row, "keepers": each} for row, each in zip(rows, keepers, strict=True)]
+            job_url = partial(self.url, "change", model="job")
+            rows = [
+                {**row, "keepers": [link_ids(text, job_url) for text in texts]}
+                for row, texts in zip(rows, keepers, strict=True)
+            ]
         return {
             "limits": rows,
             "beginning": prefix,
@@ -251,7 +257,10 @@ class LimitAdmin(SinglePageListAdmin, ListOnlyAdmin, RowActionsAdmin):
         """Return the sources of the current limit, and how many jobs are running under it."""
         running = ngettext("%(count)d job running", "%(count)d jobs running", target.running)
         notes = monitor.describe_limits(target)
-        if not is_pattern(target.key):  # Jobs run under the keys that it matches, one limit each.
+        if target.kept:
+            text = ngettext("%(count)d job under way", "%(count)d jobs under way", target.kept)
+            notes.append(text % {"count": target.kept})
+        elif not is_pattern(target.key):  # Jobs run under the keys that it matches, one limit each.
             notes.append(running % {"count": target.running})
         return ConfirmationDetails(Limit(pk=target.key), notes)
 

@@ -8,6 +8,7 @@ and its ``about`` names its subject, such as ``("queue", "mail")``. The two deci
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from datetime import timedelta
+from enum import IntEnum, auto
 from typing import Any, Final
 
 from django.contrib.admin.sites import AdminSite, all_sites
@@ -40,6 +41,7 @@ from backwave_django.monitor.health.alert_rules import (
     get_alert_failure,
     shorten_alerts,
 )
+from backwave_django.monitor.health.overview import is_about_past_failure
 from backwave_django.monitor.health.stall_thresholds import get_queue_max_wait
 from backwave_django.monitor.health.workers import may_group_be_absent
 from backwave_django.monitor.remedies import find_group_for_queue
@@ -62,6 +64,16 @@ class AlertLink(Struct, frozen=True):
     action: str = ""
 
 
+class _Urgency(IntEnum):
+    """The order of the alerts. What is still happening comes first."""
+
+    SEVERE = auto()
+    OUTAGE = auto()
+    RECENT_FAILURE = auto()
+    PAST_FAILURE = auto()
+    NOTE = auto()
+
+
 class AlertRow(Struct, frozen=True):
     """One alert on the page.
 
@@ -77,7 +89,9 @@ class AlertRow(Struct, frozen=True):
     key: str = ""
     #: The error message of the jobs that the alert is about, if the user may see it.
     message: str = ""
+    has_other_messages: bool = False
     code: str = ""
+    urgency: _Urgency = _Urgency.NOTE
 
 
 class StatTile(Struct, frozen=True):
@@ -143,7 +157,9 @@ def _hidden_alerts_row(alerts: Sequence[Alert]) -> AlertRow:
     )
     advice = _("Ask somebody with more permissions to look at this page.")
     is_severe = any(alert.severe for alert in alerts)
-    return AlertRow(text % {"count": len(alerts)}, advice, remedy="", bad=is_severe, links=())
+    urgency = _Urgency.SEVERE if is_severe else _Urgency.NOTE
+    headline = text % {"count": len(alerts)}
+    return AlertRow(headline, advice, remedy="", bad=is_severe, links=(), urgency=urgency)
 
 
 def _split_alert_rows(rows: Sequence[AlertRow]) -> tuple[list[AlertRow], list[AlertRow]]:
@@ -151,11 +167,12 @@ def _split_alert_rows(rows: Sequence[AlertRow]) -> tuple[list[AlertRow], list[Al
 
     Many alerts with one code do not crowd out the first alert with another.
     """
+    rows = sorted(rows, key=lambda row: row.urgency)
     counts: Counter[str] = Counter()
     ranks = []
     for position, row in enumerate(rows):
-        # Bad alerts rank first, and among equals, those whose code has appeared least often.
-        ranks.append((not row.bad, counts[row.code], position))
+        # Notes rank last. Among the others, those rank first whose code has appeared least often.
+        ranks.append((row.urgency is _Urgency.NOTE, counts[row.code], position))
         counts[row.code] += 1
     shown = {position for *_rank, position in sorted(ranks)[:MAX_ALERTS]}
     return (
@@ -251,8 +268,9 @@ class _DashboardBuilder:
         # The remedy is left out if it only repeats the first link: for "failing" if that link is
         # the requeue button, and for "paused" if there is any link.
         has_button = bool(links) and (
-            alert.code == "paused" or (alert.code == "failing" and bool(links[0].action))
+            alert.code == "paused" or (alert.code == "failing" and links[0].action == "requeue")
         )
+        messages = self._overview.error_messages.get(get_alert_failure(alert), ())
         return AlertRow(
             headline=headline + stop.rstrip(),
             text=text,
@@ -261,8 +279,23 @@ class _DashboardBuilder:
             links=links,
             code=alert.code,
             key=f"{alert.code} {alert.about}",
-            message=self._overview.error_messages.get(get_alert_failure(alert), ""),
+            message=messages[0].text if messages else "",
+            has_other_messages=len(messages) > 1,
+            urgency=self._judge_urgency(alert),
         )
+
+    def _judge_urgency(self, alert: Alert) -> _Urgency:
+        if alert.severe:
+            return _Urgency.SEVERE
+        if alert.code in {"outage", "no_success"}:
+            return _Urgency.OUTAGE
+        overview = self._overview
+        is_past = is_about_past_failure(alert, overview.all_failures, clock=overview.clock)
+        if _is_about_failed_jobs(alert):
+            # The alert that only counts further ones is about no failure, and goes last.
+            return _Urgency.PAST_FAILURE if is_past or not alert.about else _Urgency.RECENT_FAILURE
+        is_retrying_now = alert.code == "retrying" and alert.about and not is_past
+        return _Urgency.RECENT_FAILURE if is_retrying_now else _Urgency.NOTE
 
     def _backlog_alert_rows(self) -> Iterator[AlertRow]:
         """Yield a note for each queue with a backlog.
@@ -315,11 +348,13 @@ class _DashboardBuilder:
 
     def _job_links(self, alert: Alert, query: str) -> Iterator[AlertLink]:
         jobs = f"{self._admin_url('job', 'changelist')}?{query}"
-        # A requeue skips the steps of a workflow that was cancelled or restarted.
-        is_stopped = get_alert_failure(alert) in self._overview.stopped_failures
-        needs_requeue = alert.code in {"failing", "quarantined"} and not is_stopped
-        if needs_requeue and has_perm(self._request, "requeue_job"):
-            yield AlertLink(_("Requeue jobs…"), jobs, action="requeue")
+        if alert.code in {"failing", "quarantined"}:
+            failure = self._overview.all_failures[get_alert_failure(alert)]
+            if failure.has_nothing_to_requeue:
+                if has_perm(self._request, "dismiss_job"):
+                    yield AlertLink(_("Dismiss jobs…"), jobs, action="dismiss")
+            elif has_perm(self._request, "requeue_job"):
+                yield AlertLink(_("Requeue jobs…"), jobs, action="requeue")
         if alert.code in {"failing", "retrying", "no_success"}:
             yield from self._pause_links(get_alert_failure(alert)[0])
         yield AlertLink(_("Show jobs"), jobs)
@@ -374,7 +409,6 @@ class _DashboardBuilder:
         overview = self._overview
         slots = sum(view.pump.pool_size for view in overview.pumps)
         since = overview.activity.total.at.isoformat()
-        dead = overview.counts[JobState.DEAD_LETTERED]
         numbers = {"count": format_number(slots), "used": format_number(overview.slots_in_use)}
         of_slots = _("of %(count)s slots")
         if overview.has_shared_calls:
@@ -406,13 +440,7 @@ class _DashboardBuilder:
             overview.activity.span.label,
             self._job_list_url(state="succeeded", since=since),
         )
-        yield StatTile(
-            _("Dead-lettered"),
-            dead,
-            _("in total"),
-            self._job_list_url(state="dead_lettered"),
-            bad=bool(dead),
-        )
+        yield self._build_dead_letter_tile()
         pumps = self._admin_url("pump", "changelist") if self._visible_sections["pump"] else ""
         # Having no pump may be intended, so the tile is red only with due jobs and a severe alert.
         lacks_pumps = (
@@ -421,6 +449,19 @@ class _DashboardBuilder:
             and any(alert.severe for alert in overview.alerts)
         )
         yield StatTile(_("Pumps"), len(overview.pumps), _("running"), pumps, bad=lacks_pumps)
+
+    def _build_dead_letter_tile(self) -> StatTile:
+        """Count the dead letters, except for those that are dismissed."""
+        dead = self._overview.dead_lettered
+        total = self._overview.counts[JobState.DEAD_LETTERED]
+        if dead.number >= total.number:
+            dead = total
+            note = _("in total")
+            url = self._job_list_url(state="dead_lettered")
+        else:
+            note = _("not dismissed")
+            url = self._job_list_url(state="dead_lettered", dismissed="no")
+        return StatTile(_("Dead-lettered"), dead, note, url, bad=bool(dead))
 
     def _job_list_url(self, **conditions: str) -> str:
         """Return the URL of the filtered job list, or ``""`` if the user may not see it."""

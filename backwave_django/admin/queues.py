@@ -8,7 +8,7 @@ from django import forms
 from django.http import HttpRequest
 from django.utils.http import urlencode
 from django.utils.translation import gettext as _
-from django.utils.translation import gettext_lazy
+from django.utils.translation import gettext_lazy, pgettext_lazy
 
 from backwave_django import monitor, operations
 from backwave_django.admin.base.actions import (
@@ -37,7 +37,7 @@ class WindowForm(ActionForm):
     """The form that asks for the hours in which a queue is open, and for a reason."""
 
     window = forms.CharField(
-        label=gettext_lazy("Window"),
+        label=pgettext_lazy("the hours in which a queue runs", "Window"),
         required=False,
         max_length=bounds.MAX_WINDOW_CHARS,
         widget=forms.TextInput(attrs={"class": "vTextField"}),

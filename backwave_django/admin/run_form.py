@@ -1,4 +1,4 @@
-"""The form that asks for the arguments of one job, built from the signature of its function."""
+"""The forms that ask for the arguments of one job, built from the signature of its function."""
 
 import inspect
 from collections.abc import Iterator, Mapping
@@ -27,40 +27,43 @@ _ARGUMENT_FIELD_PREFIX: Final = "argument-"
 #: whitespace the user has been warned of.
 _TYPED_SECRETS_FIELD: Final = "typed_secrets"
 _NOTED_WHITESPACE_FIELD: Final = "noted_whitespace"
-#: The cleaned value of a field for which the parameter's default applies.
-_DEFAULT: Final = sentinel("_DEFAULT")
+#: The cleaned value of a field that gives no argument, so that a default or a stored value applies.
+UNCHANGED: Final = sentinel("UNCHANGED")
 
 
-class RunJobForm(ActionForm):
-    """The form that asks for the arguments of one job, and for a reason.
+class ArgumentsForm(ActionForm):
+    """A form that asks for the arguments of one job, and for a reason.
 
     An untouched field gives the parameter's default, or ``None`` if there is no default. A default
     that was shown and then cleared gives ``None`` if that is allowed, or else an empty string.
     """
 
-    def __init__(self, data: Any, *, target: monitor.JobTypeView, **kwargs: Any) -> None:
-        super().__init__(data, target=target, **kwargs)
-        if target.admin_runnable_job_type is not None:
-            self._job_type = target.admin_runnable_job_type
-            # Take the reason out and add it again, so that it comes after the arguments.
-            reason = self.fields.pop("reason")
-            self.fields |= {
-                _ARGUMENT_FIELD_PREFIX + name: field
-                for name, field in build_argument_fields(self._job_type).items()
-            }
-            self.fields["reason"] = reason
+    def __init__(self, data: Any, **kwargs: Any) -> None:
+        super().__init__(data, **kwargs)
+        #: The arguments that the user edits, as they are stored. Their objects keep their classes.
+        self.stored_arguments: dict[str, object] = {}
+
+    def add_argument_fields(
+        self, job_type: JobType[..., Any], fields: Mapping[str, forms.Field]
+    ) -> None:
+        """Add the fields for the parameters of ``job_type``."""
+        self._job_type = job_type
+        # Take the reason out and add it again, so that it comes after the arguments.
+        reason = self.fields.pop("reason")
+        self.fields |= {_ARGUMENT_FIELD_PREFIX + name: field for name, field in fields.items()}
+        self.fields["reason"] = reason
 
     def clean(self) -> None:
         """Turn the value of each valid field into the argument that the job gets."""
-        for name, field in self._iter_arguments():
+        for name, field in self.iter_arguments():
             if field.name in self.cleaned_data:
                 try:
-                    self.cleaned_data[field.name] = self._clean_argument(name, field)
+                    self.cleaned_data[field.name] = self.clean_argument(name, field)
                 except forms.ValidationError as error:
                     self.add_error(field.name, error)
 
-    def _clean_argument(self, name: str, field: forms.BoundField) -> object:
-        """Return the argument for a field, or ``_DEFAULT``. Raises ``ValidationError``."""
+    def clean_argument(self, name: str, field: forms.BoundField) -> object:
+        """Return the argument for a field, or ``UNCHANGED``. Raises ``ValidationError``."""
         value = self.cleaned_data[field.name]
         # A secret is blank when the form is shown again. If it is sent like that, the job must not
         # silently run without the secret that the user had typed.
@@ -70,19 +73,22 @@ class RunJobForm(ActionForm):
             self._job_type.parameters.signature.parameters[name].default
             is not inspect.Parameter.empty
         )
-        if has_default and self._is_untouched(field):
-            return _DEFAULT
+        if has_default and self.is_untouched(field):
+            return UNCHANGED
         if value is None or (value == "" and isinstance(field.field, TextField)):
             return self._clean_empty_argument(name, field)
         if isinstance(field.field, TextField) and value != value.strip():
             self._point_out_whitespace(name)
         arguments = {name: None if value is JSON_NULL else value}
-        value = coerce_json_arguments(self._job_type, arguments, on_notes=self.notes.extend)[name]
+        stored = {name: self.stored_arguments[name]} if name in self.stored_arguments else {}
+        value = coerce_json_arguments(
+            self._job_type, arguments, stored=((), stored), on_notes=self.notes.extend
+        )[name]
         if self._job_type.batch and name == self._job_type.parameters.ordered[0] and value == []:
             raise forms.ValidationError(_("Enter at least one item."))
         return value
 
-    def _is_untouched(self, field: forms.BoundField) -> bool:
+    def is_untouched(self, field: forms.BoundField) -> bool:
         """Return whether a field was not submitted, or still has the value that was shown."""
         if field.field.widget.value_omitted_from_data(self.data, self.files, field.html_name):
             return True
@@ -95,6 +101,8 @@ class RunJobForm(ActionForm):
             return None
         if isinstance(field.field, TextField):
             return ""
+        if name in self.stored_arguments:
+            raise forms.ValidationError(field.field.error_messages["required"])
         text = _("Enter a value. The default is %(default)s.")
         raise forms.ValidationError(text, params={"default": field.initial})
 
@@ -115,14 +123,14 @@ class RunJobForm(ActionForm):
         # Keep the earlier warnings about whitespace, so that the user gets each only once.
         for name in self._read_names(_NOTED_WHITESPACE_FIELD):
             self._remember_name(_NOTED_WHITESPACE_FIELD, name)
-        for name, field in self._iter_arguments():
+        for name, field in self.iter_arguments():
             was_typed = field.data or name in self._read_names(_TYPED_SECRETS_FIELD)
             if was_typed and isinstance(field.field.widget, forms.PasswordInput):
                 self._remember_name(_TYPED_SECRETS_FIELD, name)
                 if field.data:
                     self.add_error(field.name, _describe_forgotten_secret())
 
-    def _iter_arguments(self) -> Iterator[tuple[str, forms.BoundField]]:
+    def iter_arguments(self) -> Iterator[tuple[str, forms.BoundField]]:
         """Yield the name of each parameter with its field."""
         for name in self.fields:
             if name.startswith(_ARGUMENT_FIELD_PREFIX):
@@ -141,9 +149,18 @@ class RunJobForm(ActionForm):
     def field_name_for_error(self, error: UsageError) -> str:
         """Return the name of the form field whose argument caused ``error``, or ``""``."""
         if isinstance(error, UnserializableValue):
-            fields = (field for name, field in self._iter_arguments() if repr(name) in error.path)
+            fields = (field for name, field in self.iter_arguments() if repr(name) in error.path)
             return next((field.name for field in fields), "")
         return super().field_name_for_error(error)
+
+
+class RunJobForm(ArgumentsForm):
+    """The form of "Run one job now"."""
+
+    def __init__(self, data: Any, *, target: monitor.JobTypeView, **kwargs: Any) -> None:
+        super().__init__(data, target=target, **kwargs)
+        if (job_type := target.admin_runnable_job_type) is not None:
+            self.add_argument_fields(job_type, build_argument_fields(job_type))
 
 
 def _describe_forgotten_secret() -> str:
@@ -159,7 +176,7 @@ def bind_form_arguments(
     for name, parameter in signature.parameters.items():
         if parameter.kind in VARIADIC_KINDS:
             continue
-        if (value := values[_ARGUMENT_FIELD_PREFIX + name]) is not _DEFAULT:
+        if (value := values[_ARGUMENT_FIELD_PREFIX + name]) is not UNCHANGED:
             arguments[name] = value
         elif parameter.kind is inspect.Parameter.POSITIONAL_ONLY:  # A later one may need its place.
             arguments[name] = parameter.default

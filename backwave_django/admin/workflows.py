@@ -156,7 +156,8 @@ def _make_action_handler(
             if response.jobs:
                 texts.append(success_text(len(response.jobs)) % {"count": len(response.jobs)})
                 texts += [f"{capfirst(response.detail)}."] if response.detail else []
-            elif response.result.changed:  # Only a cancellation succeeds without changing a job.
+            elif response.result.changed and detail.record.cancelled_at is None:
+                # Only a cancellation succeeds without changing a job.
                 texts.append(_("Cancelled the workflow. Requeues now skip its jobs."))
             texts += describe_parts_and_events([response])
             return ActionMessage(" ".join(texts), key=str(response.restarted_as or ""))

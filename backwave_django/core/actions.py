@@ -24,6 +24,8 @@ OLD_PARTS = "it gathers new parts, while its earlier parts are unfinished"
 MAY_BE_DONE = "it has at_most_once, and its work may already be done"
 #: The ``detail`` of an action that leaves out a job, because a pump would only cancel it.
 OWNER_CLOSED = "its owner is closed, and must be reopened first"
+#: The ``detail`` of a requeue that leaves out a dismissed job.
+DISMISSED = "it was dismissed"
 #: The ``detail`` of a deletion that leaves an ended job alone.
 STILL_NEEDED = "unfinished jobs depend on it, or belong to its workflow"
 #: The details of a requeue that the operator must hear of, even if it was done.
@@ -33,6 +35,7 @@ REQUEUE_WARNINGS = (
     OVERLAPS,
     OLD_PARTS,
     MAY_BE_DONE,
+    DISMISSED,
     OWNER_CLOSED,
     WORKFLOW_CANCELLED,
     WORKFLOW_RESTARTED,
@@ -116,7 +119,7 @@ class ActionAnswer:
     After a cancellation or a deletion, it has the jobs that were waiting for this one's success,
     and are cancelled too.
     ``kept_events`` names the events that the job has already received for waits that lie ahead.
-    After a rerun, ``rerun_as`` is the ID of the new job.
+    After a rerun, ``rerun_as`` is the ID of the new job. After a correction, ``corrected_as`` is.
 
     After ``JobHandle.send``, ``accepted`` says whether the job has this event with an equal value,
     and got it in time, now or earlier. It is false for other actions, and ``==`` ignores it.
@@ -148,6 +151,7 @@ class ActionAnswer:
     accepted: bool = field(default=False, compare=False, repr=False)
     gatherers: tuple[ActionAnswer, ...] = ()
     gatherers_left: tuple[UUID, ...] = ()
+    corrected_as: UUID | None = None
 
     def __setstate__(self, values: list[object]) -> None:
         """Fill an unpickled answer. The fields that an earlier release lacked get defaults."""

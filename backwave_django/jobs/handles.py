@@ -339,6 +339,7 @@ class JobHandle[R = Any]:
         from_beginning: bool = False,
         from_step: str | None = None,
         repeat_succeeded: bool = False,
+        include_dismissed: bool = False,
         drop_events: bool = False,
         with_parts: bool = False,
         with_gatherers: bool = False,
@@ -362,11 +363,12 @@ class JobHandle[R = Any]:
 
         If another job with the same unique key has succeeded since, or has failed with newer
         arguments, the result is ``conflict``, unless you pass ``repeat_succeeded=True``. The same
-        goes for dependent jobs.
+        goes for dependent jobs. A dismissed job is ``refused``, unless you pass
+        ``include_dismissed=True``.
         """
         resume_options = {"from_beginning": from_beginning, "from_step": from_step}
         resume_options |= {"drop_events": drop_events, "with_parts": with_parts}
-        resume_options["with_gatherers"] = with_gatherers
+        resume_options |= {"with_gatherers": with_gatherers, "include_dismissed": include_dismissed}
         audit_actor = build_actor(actor, reason)
         # Only a requeue that an observer has caused can be part of an endless loop.
         record = ports.get_ports().monitor.read_record(self.id) if causing_observers.get() else None
@@ -375,6 +377,42 @@ class JobHandle[R = Any]:
             logger.warning(message, self.id, record.run)
         return self._run_operator_action(
             "requeue", audit_actor, repeat_succeeded=repeat_succeeded, **resume_options
+        )
+
+    def dismiss(self, *, actor: str, reason: str = "") -> ActionAnswer:
+        """Close a dead-lettered, quarantined or expired job without running it again.
+
+        The job leaves the Failures page and the alerts, and requeues skip it. It keeps its state,
+        its error and its retention. ``actor`` is as for ``cancel``.
+        """
+        return self._run_operator_action("dismiss", build_actor(actor, reason))
+
+    def correct(
+        self,
+        *,
+        arguments: Mapping[str, Any],
+        repeat_work: bool = False,
+        actor: str,
+        reason: str = "",
+    ) -> ActionAnswer:
+        """Run a failed job again as a new job, with the ``arguments`` that you name changed.
+
+        The response's ``corrected_as`` is the new job's ID. The failed job is dismissed. The new
+        one keeps its other arguments, carried values, owner, ``about``, tags, unique key and
+        options, except for those that the job type computes from the arguments. It has no deadline.
+
+        The new job starts from the beginning. So the result is ``refused`` if the job has saved
+        steps, or has started with ``at_most_once``, unless you pass ``repeat_work=True``. It is
+        always ``refused`` for a closed owner, a Celery task, a step of a workflow, the job of a
+        schedule's row, and a job with done items, parents, parts or dependents.
+
+        It is ``conflict`` if an unfinished job has the
+        unique key, or if that key has since succeeded, or has failed with newer arguments.
+
+        Raises the errors of ``enqueue`` if the arguments don't fit. ``actor`` is as for ``cancel``.
+        """
+        return ports.get_ports().operations.correct(
+            self.id, arguments=arguments, repeat_work=repeat_work, actor=build_actor(actor, reason)
         )
 
     def rerun(self, *, from_step: str | None = None, actor: str, reason: str = "") -> ActionAnswer:

@@ -63,8 +63,8 @@ def find_jobs(
     The conditions are those of ``backwave_requeue``: ``state``, ``type``, ``queue``, ``error``,
     ``about``, ``owner``, ``unique_key``, ``tag``, ``search``, ``since`` and so on. Each takes a
     string. ``type`` also takes a job type or task, ``about`` and ``owner`` a model instance,
-    ``search`` and ``unique_key`` a number, and ``since`` and ``until`` a ``datetime`` or
-    ``timedelta``.
+    ``search`` and ``unique_key`` a number, ``dismissed`` a boolean, and ``since`` and ``until`` a
+    ``datetime`` or ``timedelta``.
     A time without an offset is in UTC. In a tenant, only its own jobs are found.
 
     With ``limit``, ``newest_first`` or ``after``, the jobs are ordered by ID, which grows with the
@@ -117,6 +117,8 @@ def _condition_to_string(name: str, value: object) -> str:
         return job_type.wire_name
     if name in {"search", "unique_key"} and type(value) is int:
         return str(value)
+    if name == "dismissed" and isinstance(value, bool):
+        return "yes" if value else "no"
     if name == "about" and isinstance(value, Model):
         return format_about_subject(value)
     if name == "owner" and not isinstance(value, str):

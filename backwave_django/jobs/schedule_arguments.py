@@ -12,7 +12,7 @@ from backwave_django.core.schedules.schedule import CatchUp, ScheduleSpec
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.enqueue.signatures import Signature
 from backwave_django.jobs.validators import check_key, get_timezone_name
-lazy from backwave_django.jobs.enqueue.project_errors import reporting_project_errors
+lazy from backwave_django.jobs.project_errors import reporting_project_errors
 
 #: An arbitrary start for the timetables that are only built to validate a rule.
 VALIDATION_ANCHOR: Final = datetime(2024, 1, 1, tzinfo=UTC)

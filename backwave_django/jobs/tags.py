@@ -42,6 +42,8 @@ ROW_SCHEDULE_TAG: Final = "backwave.schedule"
 ROW_RUN_TAG: Final = "backwave.row_run"
 #: The tag on the job of a row that has something to finish, so that its row is no longer checked.
 BEGUN_TAG: Final = "backwave.begun"
+#: The tag on a correction, which holds the ID of the failed job that it replaces.
+CORRECTION_OF_TAG: Final = "backwave.correction_of"
 #: The tag on a delayed step of a workflow, which holds its delay in seconds for a restart.
 STEP_DELAY_TAG: Final = "backwave.delay"
 #: The tag that names the observers that led to a job; see ``observer_chains``.

@@ -14,6 +14,7 @@ from django.core.management.base import BaseCommand, CommandError
 from backwave_django import operations
 from backwave_django.core import bounds
 from backwave_django.core.actions import (
+    DISMISSED,
     MAY_BE_DONE,
     OLD_PARTS,
     OUTDATED,
@@ -33,6 +34,7 @@ from backwave_django.operations.parts import GatherersSummary, PartsSummary
 _SUCCESS_MESSAGE_BY_ACTION: Final = {
     "requeue": "Requeued {}.",
     "rerun": "Enqueued {} again.",
+    "dismiss": "Dismissed {}.",
     "run_now": "Made {} due now.",
     "cancel": "Cancelled {}.",
     "delete": "Deleted {}.",
@@ -50,6 +52,7 @@ KEY_SUCCEEDED_MESSAGE: Final = (
 #: The summary lines of a requeue, by the ``detail`` of the results that they count.
 REQUEUE_MESSAGE_BY_DETAIL: Final = {
     OUTDATED: "Left out: {} whose unique key has a failed job with newer arguments.",
+    DISMISSED: "Left out: {} that an operator has dismissed. See --include-dismissed.",
     OWNER_CLOSED: "Left out: {} whose owner is closed. Reopen the owner first.",
     WORKFLOW_CANCELLED: "Left out: {} whose workflow was cancelled. Retry the workflow instead.",
     WORKFLOW_RESTARTED: "Left out: {} whose workflow was restarted.",

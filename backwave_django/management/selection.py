@@ -1,4 +1,4 @@
-"""What the commands that cancel, delete, requeue, rerun and run jobs now have in common.
+"""What the commands that act on selected jobs, such as ``backwave_requeue``, have in common.
 
 Each passes its action's name to ``run_action_on_selected_jobs``. The user selects the jobs either
 by ID, or by conditions such as ``--queue mail``. With conditions, ``--dry-run`` only lists the
@@ -16,7 +16,7 @@ from uuid import UUID
 from django.core.management.base import BaseCommand, CommandError
 
 from backwave_django import monitor, operations
-from backwave_django.core.actions import MAY_BE_DONE, OUTDATED, OVERLAPS, OWNER_CLOSED
+from backwave_django.core.actions import DISMISSED, MAY_BE_DONE, OUTDATED, OVERLAPS, OWNER_CLOSED
 from backwave_django.core.celery_names import readable_job_name
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.states import CANCELLABLE_STATES, TERMINAL_JOB_STATES, JobState
@@ -36,7 +36,9 @@ from backwave_django.operations.arguments import (
 )
 from backwave_django.operations.cancellations import count_waiting_dependents
 from backwave_django.operations.closed_owners import STARTING_ACTIONS, find_jobs_of_closed_owners
+from backwave_django.operations.requeues import find_dismissed
 from backwave_django.operations.reruns import plan_rerun
+from backwave_django.store.dismissals import IS_DISMISSED
 
 #: The maximum number of jobs that a dry run lists.
 MAX_LISTED_ITEMS: Final = 20
@@ -208,13 +210,16 @@ def _select_jobs_by_conditions(
     """Return the conditions and the jobs that match, and print notes about those left out."""
     if "workflow" in raw_conditions:
         check_workflow_id(str(raw_conditions["workflow"]))
+    if options.get("include_dismissed"):  # A fingerprint alone would not match those jobs.
+        raw_conditions = {"dismissed": "any", **raw_conditions}
     try:
         conditions = _parse_job_conditions(command, raw_conditions)
         states = operations.target_states(action, conditions.state)
         # A real deletion cancels the waiting jobs first, so a dry run must list them too.
         if options["dry_run"] and options.get("include_waiting"):
             states |= CANCELLABLE_STATES
-        selection = monitor.MatchingJobs(conditions, states=states)
+        without = IS_DISMISSED if action == "dismiss" else None
+        selection = monitor.MatchingJobs(conditions, states=states, without=without)
     except InvalidOption as error:
         raise CommandError(
             f"{_FLAG_BY_CONDITION[error.option]}={error.value}: {error.hint}"
@@ -240,7 +245,9 @@ def _build_requeue_warnings(
     ids = list(selection.ids())
     parts = operations.find_parts(ids, action="requeue") if action_options["with_parts"] else []
     repeats = set() if action_options["repeat_succeeded"] else operations.find_repeats(ids)
+    dismissed = set() if action_options["include_dismissed"] else find_dismissed(ids + parts)
     jobs_by_template = {
+        results.REQUEUE_MESSAGE_BY_DETAIL[DISMISSED]: dismissed,
         results.REQUEUE_MESSAGE_BY_DETAIL[MAY_BE_DONE]: find_started_at_most_once(ids + parts),
         results.KEY_SUCCEEDED_MESSAGE: repeats,
         results.REQUEUE_MESSAGE_BY_DETAIL[OUTDATED]: operations.find_outdated(ids),

@@ -42,6 +42,9 @@ class Job(PartiallyIndexedModel):
     A job of a type with ``batch`` has ``batch_items`` items. Its ``batch_key`` is the same for the
     jobs that can share its call. Its ``item_record`` says which items are done or have failed.
 
+    A failed job is dismissed while ``dismissed_ending`` equals ``terminal_at``; see
+    ``store.dismissals``.
+
     >>> from backwave_django.models import Job
     >>> handle = add.enqueue(1, 2)
     >>> Job.objects.filter(wire_name="add", state="scheduled").count()
@@ -108,6 +111,8 @@ class Job(PartiallyIndexedModel):
     trace = models.CharField(_("trace"), max_length=255, null=True)  # noqa: DJ001
     created_at = models.DateTimeField(_("enqueued"))
     terminal_at = models.DateTimeField(_("ended"), null=True)
+    dismissed_ending = models.DateTimeField(null=True)
+    dismissal = models.TextField(null=True)  # noqa: DJ001 - NULL is "not dismissed"
 
     class Meta:
         default_permissions = ("view",)
@@ -121,6 +126,7 @@ class Job(PartiallyIndexedModel):
             ("send_job_event", "Can send events to jobs"),
             ("end_job_wait", "Can end the waits of jobs"),
             ("rerun_job", "Can rerun succeeded jobs"),
+            ("dismiss_job", "Can dismiss and correct failed jobs"),
         ]
         verbose_name = _("job")
         verbose_name_plural = _("jobs")

@@ -179,6 +179,11 @@ class BlockerFinder:
             # For a minute after a hold for an outage, the key's jobs run one at a time.
             yield Blocker(BlockerKind.HOLD, subject, view.outage.slow_until, describe_hold)
 
+    def describe_keepers(self, key: str) -> list[str]:
+        """Return a description of each job that keeps a slot, if all slots of ``key`` are kept."""
+        view = self.limits.get(key)
+        return self._describe_keepers(key) if view and view.are_all_slots_kept else []
+
     def _describe_kept_slots(self, view: LimitView) -> str:
         assert view.effective.number_from is not None
         source = describe_limit_source(view.key, view.effective.number_from)

@@ -22,6 +22,7 @@ from backwave_django.monitor.error_texts import ErrorText, are_tracebacks_cached
 from backwave_django.monitor.failures import (
     GIVEN_FAILURE_CONDITION,
     SAME_FAILURE_CONDITION,
+    SELECT_FAILING_JOBS_OF_OWNER,
     FailureGroupSummary,
     newest_failing_jobs_sql,
 )
@@ -118,15 +119,27 @@ CROSS JOIN {{job}} l ON l.id IN ({_SELECT_LAST_FAILED_JOB_IDS})
         fields=("id", "wire_name", "print"),
     ),
 )
+_SELECT_MESSAGES_OF_OWNER: Final = Statement(
+    f"""
+SELECT f.id AS failure, {_MESSAGE_COLUMNS} FROM ({SELECT_FAILING_JOBS_OF_OWNER}) l
+JOIN {{failure}} f ON f.wire_name = l.wire_name AND f.fingerprint = l.fingerprint
+{_JOIN_LAST_FAILED_ATTEMPT} WHERE f.id {{any:failures}}
+""",  # noqa: S608 - constants
+    _JobErrorMessage,
+)
 
 
 def read_failure_messages(
-    rows: Sequence[FailureGroupSummary], *, max_jobs_per_group: int = COUNT_LIMIT
+    rows: Sequence[FailureGroupSummary],
+    *,
+    max_jobs_per_group: int = COUNT_LIMIT,
+    owner: str | None = None,
 ) -> dict[str, list[FailureMessageGroup]]:
     """Map each failure's key to its error messages, the commonest first.
 
     This reads up to ``COUNT_LIMIT`` jobs in all, so of a large failure only the newest ones. A
-    tenant gets no messages, because failures belong to all tenants together.
+    tenant gets no messages, because failures belong to all tenants together. With an ``owner``,
+    only its jobs are read.
     """
     if tenant_tags():
         return {row.key: [] for row in rows}
@@ -138,8 +151,10 @@ def read_failure_messages(
         "groups": groups,
         "failures": [int(row.key) for row in rows],
         "most": max_jobs_per_group,
+        "owner": owner,
     }
-    fetched = default_store().executor.fetch(SELECT_FAILURE_MESSAGES, parameters)
+    statement = SELECT_FAILURE_MESSAGES if owner is None else _SELECT_MESSAGES_OF_OWNER
+    fetched = default_store().executor.fetch(statement, parameters)
     jobs_by_id = {job.job_id: job for job in fetched}
     similar = group_similar_errors(
         {

@@ -25,6 +25,8 @@ from backwave_django.models.choices import FAILING_STATES
 from backwave_django.monitor.labels import outcome_kind_label
 from backwave_django.monitor.stats.counts import COUNT_LIMIT, ZERO, CappedCount
 from backwave_django.store import default_store, load_database_backend
+from backwave_django.store.dismissals import DISMISSED_PREFIX
+from backwave_django.store.job_columns import IS_OWNER_CLOSED_SQL
 from backwave_django.store.sql.executor import Executor
 from backwave_django.store.sql.statements import Statement, render_sql
 from backwave_django.store.sql.steps import select_for_each_item
@@ -34,8 +36,8 @@ MAX_GROUPS: Final = 200
 _NO_LIMIT: Final = 2**31 - 1
 #: How far back ``FailureGroupSummary.hours`` goes.
 FAILURE_HISTORY_HOURS: Final = 24
-#: For a failure with more jobs, ``has_only_stopped_steps`` is not computed, and is false.
-_MAX_JOBS_CHECKED_FOR_STOPPED_STEPS: Final = 1_000
+#: For a failure with more jobs, ``has_nothing_to_requeue`` is not computed, and is false.
+_MAX_JOBS_CHECKED_FOR_REQUEUE: Final = 1_000
 
 
 class FailureGroupSummary(NamedTuple):
@@ -67,8 +69,14 @@ class FailureGroupSummary(NamedTuple):
     last_dead_at: datetime | None = None
     #: Whether its dead letters have started with ``at_most_once``, and so may have done their work.
     has_at_most_once: bool = False
-    #: Whether the ``dead`` jobs are known to be steps of cancelled or restarted workflows.
-    has_only_stopped_steps: bool = False
+    #: Whether a requeue is known to skip all ``dead`` jobs, because their owners are closed, or
+    #: their workflows were cancelled or restarted.
+    has_nothing_to_requeue: bool = False
+
+    @property
+    def dead_lettered(self) -> CappedCount:
+        """The jobs among ``dead`` that are not quarantined."""
+        return self.dead._replace(number=self.dead.number - self.quarantined.number)
 
     @property
     def has_unacknowledged_dead_jobs(self) -> bool:
@@ -186,6 +194,20 @@ GROUP BY f.id, {{hours_since:n.failed_at}}
 """,  # noqa: S608 - constants
     stepwise=_fetch_hourly_counts_stepwise,
 )
+#: The jobs of one owner that have failed most recently, and are not dismissed.
+SELECT_FAILING_JOBS_OF_OWNER: Final = f"""
+SELECT j.id, j.run, j.wire_name, j.fingerprint, j.state, j.failed_at FROM {{job}} j
+WHERE j.owner = %(owner)s AND j.fingerprint IS NOT NULL AND j.state IN {{may_fail}}
+  AND (j.dismissed_ending = j.terminal_at) IS NOT TRUE
+ORDER BY j.failed_at DESC LIMIT {COUNT_LIMIT + 1}"""  # noqa: S608 - constants
+_SELECT_HOURLY_COUNTS_OF_OWNER: Final = Statement(
+    f"""
+SELECT f.id AS failure, {{hours_since:n.failed_at}} AS hour, {_COUNT_COLUMNS}
+FROM ({SELECT_FAILING_JOBS_OF_OWNER}) n
+JOIN {{failure}} f ON f.wire_name = n.wire_name AND f.fingerprint = n.fingerprint GROUP BY 1, 2
+""",  # noqa: S608 - constants
+    _HourlyFailureCounts,
+)
 _SAME_FAILURE_AS_ORM_ROW: Final = _same_failure_sql(
     "j", name="{failure}.wire_name", fingerprint="{failure}.fingerprint"
 )
@@ -200,28 +222,34 @@ _HAS_NO_JOB_TO_REQUEUE: Final = f"""
 WHERE {_SAME_FAILURE_AS_ORM_ROW} AND j.state IN ('dead_lettered', 'quarantined')
   AND (SELECT w.id FROM {{workflow}} w WHERE w.id = j.workflow
     AND (w.cancelled_at IS NOT NULL OR w.restarted_as IS NOT NULL)) IS NULL
+  AND NOT {IS_OWNER_CLOSED_SQL}
 LIMIT 1) IS NULL"""  # noqa: S608 - constants
 
 
 def read_failure_groups(
-    *, now: datetime, limit: int | None = MAX_GROUPS
+    *, now: datetime, limit: int | None = MAX_GROUPS, owner: str | None = None
 ) -> list[FailureGroupSummary]:
     """Return the failing jobs grouped by type and fingerprint, the largest group first.
 
-    This takes two statements, and returns only the ``limit`` most recent groups.
+    This takes two statements, and returns only the ``limit`` most recent groups. With an
+    ``owner``, it returns the groups of that owner's newest failing jobs, and counts only those.
     """
-    parameters = {"now": now, "limit": limit or _NO_LIMIT}
+    parameters = {"now": now, "limit": limit or _NO_LIMIT, "owner": owner}
+    statement = SELECT_HOURLY_FAILURE_COUNTS if owner is None else _SELECT_HOURLY_COUNTS_OF_OWNER
     counts_by_group: dict[int, list[_HourlyFailureCounts]] = defaultdict(list)
-    for hourly_counts in default_store().executor.fetch(SELECT_HOURLY_FAILURE_COUNTS, parameters):
+    fetched = default_store().executor.fetch(statement, parameters)
+    # An owner's failures share one limit, so if that is reached, each of them may have more jobs.
+    is_cut = owner is not None and sum(counts.number for counts in fetched) > COUNT_LIMIT
+    for hourly_counts in fetched:
         counts_by_group[hourly_counts.failure].append(hourly_counts)
     groups = FailureGroup.objects.using(get_config().database).filter(pk__in=counts_by_group)
     annotated = groups.annotate(
         at_most_once=_at_most_once_expression(counts_by_group),
-        is_stopped=_only_stopped_steps_expression(counts_by_group),
+        is_stopped=_nothing_to_requeue_expression(counts_by_group),
     )
     rows = [
-        _build_failure_row(group, counts_by_group[group.pk])._replace(
-            has_at_most_once=group.at_most_once, has_only_stopped_steps=group.is_stopped
+        _build_failure_row(group, counts_by_group[group.pk], is_cut=is_cut)._replace(
+            has_at_most_once=group.at_most_once, has_nothing_to_requeue=group.is_stopped
         )
         for group in annotated
     ]
@@ -244,19 +272,19 @@ def _at_most_once_expression(
     return _test_groups(groups_with_dead_letters, _FIRST_OR_LAST_HAS_AT_MOST_ONCE)
 
 
-def _only_stopped_steps_expression(
+def _nothing_to_requeue_expression(
     counts_by_group: Mapping[int, Sequence[_HourlyFailureCounts]],
 ) -> Case | Value:
     """Return an expression for whether a requeue would skip all ended jobs of a failure.
 
-    A requeue skips the jobs of cancelled and restarted workflows. The query stops at the first job
-    that a requeue would run, which is usually the first that it reads.
+    The query stops at the first job that a requeue would run, which is usually the first that it
+    reads.
     """
     small_groups = [
         group
         for group, hours in counts_by_group.items()
         if any(counts.dead for counts in hours)
-        and sum(counts.number for counts in hours) <= _MAX_JOBS_CHECKED_FOR_STOPPED_STEPS
+        and sum(counts.number for counts in hours) <= _MAX_JOBS_CHECKED_FOR_REQUEUE
     ]
     return _test_groups(small_groups, _HAS_NO_JOB_TO_REQUEUE)
 
@@ -277,20 +305,25 @@ def read_error_classes(jobs: Sequence[Job]) -> dict[UUID, str]:
 
     This takes at most one statement.
     """
-    failing = [job for job in jobs if job.fingerprint and job.state in FAILING_STATES]
+    failures = {
+        job.pk: (job.wire_name, job.fingerprint.removeprefix(DISMISSED_PREFIX))
+        for job in jobs
+        if job.fingerprint and job.state in FAILING_STATES
+    }
     groups = FailureGroup.objects.using(get_config().database).filter(
-        wire_name__in={job.wire_name for job in failing},
-        fingerprint__in={job.fingerprint for job in failing},
+        wire_name__in={name for name, _fingerprint in failures.values()},
+        fingerprint__in={fingerprint for _name, fingerprint in failures.values()},
     )
     errors = {(group.wire_name, group.fingerprint): group.error_class for group in groups}
-    return {job.pk: errors.get((job.wire_name, job.fingerprint or ""), "") for job in failing}
+    return {job_id: errors.get(failure, "") for job_id, failure in failures.items()}
 
 
 def _build_failure_row(
-    group: FailureGroup, hourly_counts: Sequence[_HourlyFailureCounts]
+    group: FailureGroup, hourly_counts: Sequence[_HourlyFailureCounts], *, is_cut: bool
 ) -> FailureGroupSummary:
     total = sum(counts.number for counts in hourly_counts)
     dead = sum(counts.dead for counts in hourly_counts)
+    has_more = is_cut or total > COUNT_LIMIT
     hours = [0] * FAILURE_HISTORY_HOURS
     for counts in hourly_counts:
         if counts.hour < FAILURE_HISTORY_HOURS:
@@ -300,9 +333,9 @@ def _build_failure_row(
         wire_name=group.wire_name,
         fingerprint=group.fingerprint,
         error=group.error_class or outcome_kind_label(group.fingerprint),
-        total=CappedCount(min(total, COUNT_LIMIT), more=total > COUNT_LIMIT),
-        dead=_subtotal_as_capped_count(dead, total=total),
-        retrying=_subtotal_as_capped_count(total - dead, total=total),
+        total=CappedCount(min(total, COUNT_LIMIT), more=has_more),
+        dead=_subtotal_as_capped_count(dead, has_more=has_more),
+        retrying=_subtotal_as_capped_count(total - dead, has_more=has_more),
         first_at=group.first_at,
         last_at=max(counts.last_at for counts in hourly_counts),
         last_dead_at=max(
@@ -314,17 +347,17 @@ def _build_failure_row(
         acknowledged_by=group.acknowledged_by,
         note=group.note,
         quarantined=_subtotal_as_capped_count(
-            sum(counts.quarantined for counts in hourly_counts), total=total
+            sum(counts.quarantined for counts in hourly_counts), has_more=has_more
         ),
     )
 
 
-def _subtotal_as_capped_count(number: int, *, total: int) -> CappedCount:
-    """Return ``number``, which is part of ``total``, as a count for display.
+def _subtotal_as_capped_count(number: int, *, has_more: bool) -> CappedCount:
+    """Return ``number``, which is part of a failure's total, as a count for display.
 
-    If ``total`` exceeds the count limit, the result is a rounded lower bound.
+    If the failure ``has_more`` jobs than were counted, the result is a rounded lower bound.
     """
-    if total <= COUNT_LIMIT:
+    if not has_more:
         return CappedCount(number, more=False)
     # Round down to whole thousands, unless that would give 0.
     return CappedCount(number // 1_000 * 1_000 or number, more=True)

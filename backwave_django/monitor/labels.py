@@ -189,7 +189,7 @@ def add_give_up_reason(summary: str, job: Job, message: str | None) -> str:
     if job.cause != Cause.GAVE_UP or not message or message == str(GiveUp()):
         return summary
     reason = Truncator(message).chars(_MAX_REASON_CHARS)
-    return f"{summary} {_('Reason: “%(reason)s”.') % {'reason': reason}}"
+    return summary + " " + _("Reason: “%(reason)s”.") % {"reason": reason}
 
 
 def _has_run_out_of_time(job: Job) -> bool:

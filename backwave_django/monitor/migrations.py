@@ -10,7 +10,16 @@ from django.db.migrations.recorder import MigrationRecorder
 _APP_LABEL = "backwave"
 #: The columns of ``Job`` that recent migrations have added. A project's data migration may read
 #: jobs before these columns exist, so the queries that it can reach defer them.
-RECENT_JOB_COLUMNS = ("owner", "exemption", "kept_key", "batch_key", "batch_items", "item_record")
+RECENT_JOB_COLUMNS = (
+    "dismissed_ending",
+    "dismissal",
+    "owner",
+    "exemption",
+    "kept_key",
+    "batch_key",
+    "batch_items",
+    "item_record",
+)
 
 
 def find_unapplied(connection: BaseDatabaseWrapper) -> list[str]:

@@ -42,7 +42,7 @@ _OBSTACLE_TEXTS: Final[dict[str, Promise]] = {
         "Job %(job)s has not finished. Wait for it, or cancel it."
     ),
     Obstacle.FAILED_JOB: gettext_lazy(
-        "Job %(job)s is marked even_if_closed, and has failed. Requeue or delete it."
+        "Job %(job)s is marked even_if_closed, and has failed. Requeue, dismiss or delete it."
     ),
     Obstacle.SHARED_WORK: gettext_lazy(
         "Job %(job)s belongs to a workflow that has not finished, or other jobs depend on it. "

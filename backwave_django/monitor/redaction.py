@@ -265,7 +265,7 @@ def _encode_start(encoder: json.JSONEncoder, value: object, max_chars: int) -> s
 def _truncate_with_notice(rendered: str) -> str:
     if not is_truncated_value(rendered):
         return rendered
-    return f"{rendered[:MAX_CHARS]}\n{_('… more characters are not shown')}"
+    return rendered[:MAX_CHARS] + "\n" + _("… more characters are not shown")
 
 
 def _extract_call_arguments(value: object) -> object:

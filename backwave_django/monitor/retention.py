@@ -31,11 +31,11 @@ def describe_project_retention() -> str:
         span = format_duration(kept_for)
         text = _("Succeeded jobs are deleted after %(span)s.") % {"span": span}
     if has_types_with_retention():
-        text = f"{text} {_('Some job types have their own retention.')}"
+        text += " " + _("Some job types have their own retention.")
     if not retention.by_queue:
         return text
     queues = ", ".join(queue for queue, _ages in retention.by_queue)
-    return f"{text} {_('Queues with their own retention: %(queues)s.') % {'queues': queues}}"
+    return text + " " + _("Queues with their own retention: %(queues)s.") % {"queues": queues}
 
 
 def describe_type_retention(wire_name: str, *, queue: str) -> str:

@@ -4,7 +4,9 @@ Its ``run`` counts claims. But a pump gives a claimed job back at once if the jo
 or if the pump is shutting down. Such an attempt ends in the instant in which it began.
 """
 
+from collections.abc import Iterable
 from typing import Final
+from uuid import UUID
 
 from django.db.models import Count, F, OuterRef, Q, Subquery
 
@@ -25,6 +27,22 @@ def count_starts(job: Job) -> int:
     """Return how many of a job's claims may have called its function."""
     outcomes = Outcome.objects.using(get_config().database).filter(job_id=job.pk)
     return job.run and job.run - outcomes.filter(_IS_GIVEN_BACK).count()
+
+
+def find_unstarted_jobs(jobs: Iterable[Job]) -> set[UUID]:
+    """Return the jobs that have been claimed, but were given back each time.
+
+    This takes a statement only if a job was claimed without using an attempt or succeeding.
+    """
+    started_states = {JobState.LEASED, JobState.SUCCEEDED}
+    runs = {
+        job.pk: job.run
+        for job in jobs
+        if job.run and not (job.spent or job.fingerprint) and job.state not in started_states
+    }
+    outcomes = Outcome.objects.using(get_config().database).filter(_IS_GIVEN_BACK, job_id__in=runs)
+    counts = outcomes.values_list("job_id").annotate(count=Count("pk"))
+    return {job_id for job_id, count in counts if count == runs[job_id]}
 
 
 def count_given_back_subquery() -> Subquery:

@@ -20,7 +20,15 @@ lazy from backwave_django.operations.bulk import (
     target_states,
 )
 lazy from backwave_django.operations.events import end_wait, send_event
-lazy from backwave_django.operations.jobs import Jobs, cancel, delete, requeue, run_now
+lazy from backwave_django.operations.jobs import (
+    Jobs,
+    cancel,
+    correct,
+    delete,
+    dismiss,
+    requeue,
+    run_now,
+)
 lazy from backwave_django.operations.limits import (
     lift_hold,
     open_queue,
@@ -81,10 +89,12 @@ __all__ = [
     "cancel",
     "cancel_workflow",
     "close_owner",
+    "correct",
     "count_dependents",
     "delete",
     "delete_schedule",
     "dependents_of",
+    "dismiss",
     "drain",
     "end_wait",
     "erase_owner",

@@ -28,6 +28,7 @@ from backwave_django.core.lifecycle.states import (
     TERMINAL_JOB_STATES,
     JobState,
 )
+from backwave_django.core.lifecycle.workflows import FAILED_STATES
 from backwave_django.core.strings import strip_invisible
 from backwave_django.jobs.validators import build_actor
 from backwave_django.logs import SafeLogger
@@ -45,6 +46,7 @@ STATES: Final = {
     "cancel": frozenset(JobState) - TERMINAL_JOB_STATES,
     "requeue": REQUEUEABLE_STATES,
     "rerun": frozenset({JobState.SUCCEEDED}),
+    "dismiss": FAILED_STATES,
     "run_now": frozenset({JobState.SCHEDULED}),
     "move": CANCELLABLE_STATES,
     "delete": TERMINAL_JOB_STATES,

@@ -109,11 +109,11 @@ def on_jobs(
 ) -> Iterator[ActionAnswer]:
     """Act on any number of jobs, and yield a result for each. Raises ``InvalidOption``.
 
-    ``action`` is ``cancel``, ``requeue``, ``rerun``, ``run_now``, ``move`` (with a ``queue`` or a
-    ``priority``, high first) or ``delete``. Up to 500 jobs are changed in one transaction. They are
-    read from ``job_ids`` and changed only when their first result is needed. An action on several
-    jobs has a summary entry in the audit log, which counts the results and keeps the conditions
-    ``chosen``.
+    ``action`` is ``cancel``, ``requeue``, ``rerun``, ``dismiss``, ``run_now``, ``move`` (with a
+    ``queue`` or a ``priority``, high first) or ``delete``. Up to 500 jobs are changed in one
+    transaction. They are read from ``job_ids`` and changed only when their first result is needed.
+    An action on several jobs has a summary entry in the audit log, which counts the results and
+    keeps the conditions ``chosen``.
     """
     actor = to_actor(actor, reason)
     now = to_time(now)
@@ -124,6 +124,7 @@ def on_jobs(
     part_options = {name: options[name] for name in options.keys() & {"queue", "priority"}}
     if action == "requeue":
         part_options["repeat_succeeded"] = bool(options.get("repeat_succeeded"))
+        part_options["include_dismissed"] = bool(options.get("include_dismissed"))
         # Parts form a workflow, and requeues skip the jobs of a sealed one. The job that gathered
         # these parts runs again, so lift that seal.
         part_options["lifts_seals"] = True

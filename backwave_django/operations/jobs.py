@@ -1,9 +1,9 @@
-"""Operator actions on the jobs that the caller lists: cancel, requeue, run now and delete.
+"""Operator actions on the jobs that the caller lists: cancel, requeue, dismiss, run now and delete.
 
 ``bulk`` carries them out.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from datetime import datetime
 from functools import partial
 from typing import Any, Final
@@ -25,7 +25,7 @@ from backwave_django.operations.arguments import (
 from backwave_django.operations.bulk import on_jobs
 from backwave_django.store import default_store
 from backwave_django.store.pooled import releases_pooled_connection
-lazy from backwave_django.operations import deletions
+lazy from backwave_django.operations import corrections, deletions
 
 _UNFINISHED_WARNING: Final = (
     "%s kept %d of its jobs, because they are unfinished: pass unfinished=True to cancel and "
@@ -67,6 +67,7 @@ def requeue(
     from_beginning: bool = False,
     from_step: str | None = None,
     repeat_succeeded: bool = False,
+    include_dismissed: bool = False,
     drop_events: bool = False,
     with_parts: bool = False,
     with_gatherers: bool = False,
@@ -87,6 +88,7 @@ def requeue(
     of a closed owner, unless it runs even then. This also applies to reruns and ``run_now``.
 
     A job whose unique key has succeeded since is a ``conflict``, unless ``repeat_succeeded``.
+    A dismissed job is ``refused``, unless ``include_dismissed``.
 
     With ``debounce``, ``"replace"`` or ``"supersede"``, only a key's newest failed job is requeued.
     An older one runs, with a warning, if you requeue it alone with ``repeat_succeeded=True``.
@@ -103,11 +105,54 @@ def requeue(
         "from_beginning": from_beginning,
         "from_step": from_step,
         "repeat_succeeded": repeat_succeeded,
+        "include_dismissed": include_dismissed,
         "drop_events": drop_events,
         "with_parts": with_parts,
         "with_gatherers": with_gatherers,
     }
     return _act_on_listed_jobs("requeue", job_ids, actor=actor, now=now, **requeue_options)
+
+
+@releases_pooled_connection
+def dismiss(
+    job_ids: Jobs, *, actor: Actor | str, reason: str = "", now: datetime | None = None
+) -> tuple[ActionAnswer, ...]:
+    """Close dead-lettered, quarantined or expired jobs without running them again.
+
+    They leave the Failures page and the alerts, and requeues skip them. They keep their states,
+    errors and retention. A job that is requeued after all, and fails again, is no longer dismissed.
+
+    >>> failed = divide.enqueue(1, 0).wait(5)
+    >>> backwave.operations.dismiss(failed, actor="maria", reason="a test order")[0].result
+    <ActionResult.DONE: 'done'>
+    """
+    return _act_on_listed_jobs("dismiss", job_ids, actor=to_actor(actor, reason), now=to_time(now))
+
+
+@releases_pooled_connection
+def correct(
+    job: JobHandle | JobHistory | UUID | str,
+    *,
+    arguments: Mapping[str, Any],
+    repeat_work: bool = False,
+    actor: Actor | str,
+    reason: str = "",
+    now: datetime | None = None,
+) -> ActionAnswer:
+    """Run a failed job again with other arguments, as a new job. See ``JobHandle.correct``.
+
+    >>> failed = divide.enqueue(1, 0).wait(5)
+    >>> answer = backwave.operations.correct(failed, arguments={"y": 2}, actor="maria")
+    >>> answer.corrected_as and backwave.JobHandle(answer.corrected_as).wait(5).output
+    0.5
+    """
+    return corrections.correct_job(
+        _to_job_id(job),
+        arguments,
+        repeat_work=validate_bool(repeat_work, "repeat_work"),
+        actor=to_actor(actor, reason),
+        now=to_time(now),
+    )
 
 
 @releases_pooled_connection

@@ -16,7 +16,7 @@ from backwave_django.operations.arguments import (
     to_time,
 )
 from backwave_django.store.pooled import releases_pooled_connection
-lazy from backwave_django.jobs.enqueue.project_errors import reporting_project_errors
+lazy from backwave_django.jobs.project_errors import reporting_project_errors
 lazy from backwave_django.operations.closed_owners import find_jobs_of_closed_owners
 
 

@@ -39,6 +39,7 @@ from backwave_django.store.pooled import releases_pooled_connection
 lazy from backwave_django.core.lifecycle.workflow_seals import WorkflowSeal
 lazy from backwave_django.operations.parts import warn_of_old_parts
 lazy from backwave_django.operations.slices import SliceAction
+lazy from backwave_django.store.dismissals import IS_DISMISSED
 
 logger = SafeLogger("backwave.job")
 
@@ -72,6 +73,16 @@ def find_outdated(job_ids: Iterable[UUID]) -> set[UUID]:
         job_id
         for id_slice in iter_slices(job_ids)
         for job_id in default_store().find_outdated_failures(filter_current_tenant_jobs(id_slice))
+    }
+
+
+def find_dismissed(job_ids: Iterable[UUID]) -> set[UUID]:
+    """Return the jobs that a requeue skips, because they are dismissed."""
+    jobs = Job.objects.using(get_config().database).filter(IS_DISMISSED)
+    return {
+        job_id
+        for id_slice in iter_slices(job_ids)
+        for job_id in jobs.filter(pk__in=id_slice).values_list("pk", flat=True)
     }
 
 

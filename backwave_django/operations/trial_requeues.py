@@ -21,7 +21,12 @@ from backwave_django.jobs.enqueue.owners import NOBODY
 from backwave_django.jobs.runtime.context import current
 from backwave_django.operations.arguments import put_lines_in_order, run_in_write_transaction
 from backwave_django.operations.bulk import on_jobs, redact_conditions, tally
-from backwave_django.operations.requeues import find_outdated, find_repeats, find_stopped_steps
+from backwave_django.operations.requeues import (
+    find_dismissed,
+    find_outdated,
+    find_repeats,
+    find_stopped_steps,
+)
 lazy from backwave_django.operations.closed_owners import find_jobs_of_closed_owners
 
 #: The job that requeues the rest stores ``repeat_succeeded`` in this tag, not among its options,
@@ -72,7 +77,7 @@ def start_trial_requeue(
     # Jobs that will be skipped get their result now, and do not count towards the trial size.
     repeats = set() if repeat_succeeded else find_repeats(job_ids)
     left_out = repeats | find_outdated(job_ids) | find_stopped_steps(job_ids).keys()
-    left_out |= find_jobs_of_closed_owners(job_ids).keys()
+    left_out |= find_jobs_of_closed_owners(job_ids).keys() | find_dismissed(job_ids)
     candidates = monitor.sort_by_error_frequency(
         [job_id for job_id in job_ids if job_id not in left_out]
     )

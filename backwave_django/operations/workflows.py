@@ -63,8 +63,9 @@ def cancel_workflow(
     store = default_store()
     member_ids = monitor.read_workflow_job_ids(workflow_id)
     dependents = count_waiting_dependents(member_ids)  # Afterwards, they no longer wait.
+    stops_parts = with_parts and bool(find_parts(member_ids))
     answer = _apply_to_current_tenant_workflow(
-        store.cancel_workflow, workflow_id, actor=actor, now=now
+        store.cancel_workflow, workflow_id, stops_parts=stops_parts, actor=actor, now=now
     )
     if answer.result is ActionResult.GONE:
         return answer
@@ -118,9 +119,8 @@ def retry_workflow(
             answer = replace(answer, kept_events=tuple(sorted(set().union(*kept.values()))))
         default_store().lift_seals_of_parts(find_current_parts(answer.jobs))
         parts = find_parts(answer.jobs, action="requeue")
-        return _add_parts(
-            answer, "requeue", parts, with_parts=with_parts, lifts_seals=True, **options
-        )
+        part_options = options | {"lifts_seals": True, "include_dismissed": True}
+        return _add_parts(answer, "requeue", parts, with_parts=with_parts, **part_options)
 
     return run_in_write_transaction(retry)
 

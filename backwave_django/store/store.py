@@ -2,6 +2,7 @@
 
 from backwave_django.store import (
     checkpoints,
+    dismissals,
     environment,
     job_locks,
     kept_slots,
@@ -26,6 +27,7 @@ from backwave_django.store.maintenance import (
 from backwave_django.store.maintenance.purging import sweep as purge_sweep
 from backwave_django.store.operators import (
     delete,
+    dismiss,
     job_types,
     jobs,
     limits,
@@ -99,6 +101,10 @@ class DatabaseStore(Session):
     add_attempt_counts = translate_errors(attempt_counts.add_attempt_counts)
     write_unlocked_celery_results = translate_errors(celery_values.write_unlocked_celery_results)
     take_write_lock = translate_errors(job_locks.take_write_lock)
+    lock_jobs = translate_errors(job_locks.lock_jobs)
+    read_dismissals = translate_errors(dismissals.read_dismissals)
+    enqueue_correction = translate_errors(dismiss.enqueue_correction)
+    dismiss = translate_errors(dismiss.dismiss)
     is_cancel_requested = translate_errors(cancellation.is_cancel_requested)
     find_keepers_waiting_for = translate_errors(kept_slots.find_keepers_waiting_for)
     find_parts = translate_errors(parts.find_parts)

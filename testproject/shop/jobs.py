@@ -128,7 +128,13 @@ def ship(line_id: int, ctx: backwave.JobContext = backwave.context()) -> str:
     return tracking_number
 
 
-@backwave.job("shop.index_lines", batch=backwave.Batch(200, wait=1), owner=backwave.NOBODY)
+@backwave.job(
+    "shop.index_lines",
+    batch=backwave.Batch(200, wait=1),
+    about=lambda line_ids: about_order_of_line(line_ids[0]),
+    owner=backwave.NOBODY,
+    schedulable=True,
+)
 def index_lines(line_ids: list[int], ctx: backwave.JobContext = backwave.context()) -> None:
     """Send the lines of many orders to the search service, in as few requests as it allows."""
     logger.info("indexing %d order lines", len(line_ids))

@@ -31,9 +31,9 @@ def await_approval() -> None:
 
 
 def reject_line() -> None:
-    """Take in an order with several lines, one of which the search service rejects."""
-    first, *others = max(read_orders(CSV_PATH)[:ORDERS_IN_OUTAGE], key=len)
-    lines = [replace(first, quantity=1_440, unit_price=Decimal("0.50")), *others]
+    """Take in an order with several lines, of which the search service rejects the second."""
+    first, second, *others = max(read_orders(CSV_PATH)[:ORDERS_IN_OUTAGE], key=len)
+    lines = [first, replace(second, quantity=1_440, unit_price=Decimal("0.50")), *others]
     take_in([replace(line, order="S-00001") for line in lines])
 
 

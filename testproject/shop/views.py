@@ -1,6 +1,8 @@
 """Pages that follow a job: an export with a progress bar, and a reply that needs a review."""
 
 from contextlib import suppress
+from hashlib import sha256
+from secrets import token_hex
 from typing import Any
 from uuid import UUID
 
@@ -65,6 +67,8 @@ def _own_job(
 class ComplaintForm(forms.Form):
     customer = forms.CharField(initial="Ada", max_length=50)
     product = forms.CharField(initial="teapot", max_length=50)
+    #: Each page gets its own, so that a form that is sent twice can be recognized.
+    token = forms.CharField(initial=token_hex, required=False, widget=forms.HiddenInput)
 
 
 @signed_in
@@ -72,23 +76,59 @@ def reply(request: HttpRequest, job_id: UUID | None = None) -> HttpResponse:
     """Show a reply; a POST starts a new one. Each has its own URL, so two tabs never mix."""
     form = ComplaintForm(request.POST or None)
     if form.is_valid():
-        owned = draft_reply.options(tags={"owner": str(request.user.pk)})
-        handle = owned.enqueue(Complaint(**form.cleaned_data), visitor_id=request.user.pk)
+        values = form.cleaned_data
+        complaint = Complaint(values["customer"], values["product"])
+        submission = repr((request.user.pk, values["token"] or token_hex(), complaint))
+        once = draft_reply.options(
+            unique=f"reply:{sha256(submission.encode()).hexdigest()}",
+            if_duplicate="allow_after_failure",
+            about=_replies_of(request),
+            tags={"owner": str(request.user.pk)},
+        )
+        handle = once.enqueue(complaint, visitor_id=request.user.pk)
         return redirect("reply", handle.id)
     job = job_id and _own_job(request, draft_reply, job_id)
-    return render(request, "shop/reply.html", {"form": form, "job": job})
+    others = [each for each in _find_open_replies(request) if each.record.id != job_id]
+    return render(request, "shop/reply.html", {"form": form, "job": job, "others": others})
+
+
+def _replies_of(request: HttpRequest) -> str:
+    """Return what the visitor's replies are about, which is also their limit key."""
+    return f"replies:{request.user.pk}"
+
+
+def _find_open_replies(request: HttpRequest) -> list[backwave.JobHistory]:
+    found = {
+        each.record.id: each
+        for state in ("scheduled", "leased")
+        for each in backwave.find_jobs(about=_replies_of(request), state=state, with_history=True)
+    }
+    return [found[job_id] for job_id in sorted(found)]
+
+
+def _explain_wait(request: HttpRequest, handle: backwave.JobHandle) -> str:
+    """Tell a visitor why a draft has not begun. Backwave's own texts are for operators."""
+    reasons = [reason for reason in handle.explain() if reason.blocks]
+    own_key = f" {_replies_of(request)} "
+    if any(reason.code == "limit" and own_key in reason.text for reason in reasons):
+        if any(each.record.run for each in _find_open_replies(request)):
+            return "You have as many open replies as you may. Decide one of them first."
+        return "You may not draft replies at the moment."
+    if {"paused", "window", "no_pump"} & {reason.code for reason in reasons}:
+        return "No replies are being drafted at the moment. Yours will follow."
+    return "The shop is busy. Your reply is waiting for its turn." if reasons else ""
 
 
 @signed_in
 def reply_progress(request: HttpRequest, job_id: UUID) -> JsonResponse:
     """Return the draft so far, and whether it is ready for its review."""
     handle = _own_job(request, draft_reply, job_id)
-    reasons = () if handle.progress else handle.explain()
+    has_begun = handle.progress or handle.is_finished
     return JsonResponse(
         {
             "draft": handle.progress and handle.progress.data,
             "needs_review": "review" in handle.waiting_for,
-            "waits_for_others": any(reason.code == "limit" for reason in reasons),
+            "wait": "" if has_begun else _explain_wait(request, handle),
             "finished": handle.is_finished,
             "verdict": handle.output and handle.output.verdict.value,
         }

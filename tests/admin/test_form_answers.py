@@ -43,7 +43,8 @@ def test_function_that_raises_gives_the_form_back(admin_client, option):
     @backwave.job("answers.look_up", schedulable=True, **option)
     def job(number: int): ...
 
-    problem = "the function look_up raised KeyError"
+    name = "by" if "limit" in option else next(iter(option))
+    problem = f"the {name}= function look_up raised KeyError"
     form = Form(admin_client, reverse("admin:backwave_jobtype_run", args=["answers.look_up"]))
     again = form.send_mistake(**{"argument-number": "404"}, reason="a test")
     assert problem in again.text.lower().replace("keyerror", "KeyError")
@@ -58,14 +59,14 @@ def test_function_that_raises_gives_the_form_back(admin_client, option):
     assert not Schedule.objects.exists()
 
 
-def test_pause_until_you_resume_it_ignores_a_time(admin_client):
+def test_pause_until_you_resume_it_asks_about_a_typed_end(admin_client):
     form = Form(admin_client, reverse("admin:backwave_queue_pause", args=["mail"]))
     tomorrow = timezone.now() + timedelta(days=1)
-    message = form.send(
-        length="", until_0=f"{tomorrow:%Y-%m-%d}", until_1="12:00", reason="a deploy"
-    )
-    assert "The pause has no end" in message
-    assert Queue.objects.values_list("paused", "paused_until").get() == (True, None)
+    form = form.send_mistake(until_0=f"{tomorrow:%Y-%m-%d}", until_1="12:00", reason="a deploy")
+    assert "You have entered an end." in form.text
+    assert not Queue.objects.filter(paused=True).exists()
+    form.send(length="time")
+    assert Queue.objects.get().paused_until.date() == tomorrow.date()
 
 
 @pytest.mark.parametrize("rule", [{"every": "30d"}, {"cron": "0 0 29 2 *"}])

@@ -71,7 +71,12 @@ def test_run_now_is_the_first_button_of_a_failure(admin_client, outage):
     dead, other = fail("shop.charge"), fail("mail.news", state="scheduled")
     response = admin_client.get(url("failuregroup_changelist"))
     failure = response.context["errors"][0].failures[0]
-    assert [action.name for action in failure.job_actions] == ["run_now", "requeue", "cancel"]
+    assert [action.name for action in failure.job_actions] == [
+        "run_now",
+        "requeue",
+        "dismiss",
+        "cancel",
+    ]
     assert re.findall(r'name="action" value="(\w+)"', checked_html(response))[0] == "run_now"
     sent = {"action": "run_now", "everything": "1", "seen": 0}
     done = admin_client.post(failure.jobs_url, sent, follow=True)

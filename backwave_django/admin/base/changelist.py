@@ -23,7 +23,11 @@ from django.utils.translation import gettext as _
 from backwave_django import monitor
 from backwave_django.admin.base.conflicts import parse_audit_log_id
 from backwave_django.admin.base.permissions import has_perm
-from backwave_django.admin.display.audit import prefetch_workflow_names
+from backwave_django.admin.display.audit import (
+    describe_result,
+    describe_target,
+    prefetch_workflow_names,
+)
 from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.workflows import WorkflowStatus
 from backwave_django.core.strings import match_ignoring_case, strip_invisible
@@ -241,7 +245,8 @@ class AuditLogChangeList(KeysetChangeList):
             return workflows.filter(pk=workflow_id).first() or ""
 
         def has_all_words(entry: OperatorAction) -> bool:
-            texts = [entry.actor_name, entry.action, entry.target, entry.reason]
+            texts = [entry.actor_name, entry.source, entry.action, entry.target, entry.reason]
+            texts += [describe_target(entry), describe_result(entry)]
             if entry.target_kind == "workflow" and self._sees_workflows:
                 texts.append(read_workflow_name(entry.target))
             text = _fold_case(" ".join(texts))

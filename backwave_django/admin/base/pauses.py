@@ -7,7 +7,7 @@ from typing import Any, Final
 from django import forms
 from django.contrib.admin import widgets
 from django.utils.translation import gettext as _
-from django.utils.translation import gettext_lazy
+from django.utils.translation import gettext_lazy, pgettext_lazy
 
 from backwave_django import monitor
 from backwave_django.admin.base.actions import ActionForm
@@ -38,7 +38,7 @@ class PauseForm(ActionForm):
     """The form that asks how long a pause lasts, and why."""
 
     length = forms.ChoiceField(
-        label=gettext_lazy("Pause"),
+        label=pgettext_lazy("verb, followed by how long", "Pause"),
         required=False,
         choices=[
             ("", gettext_lazy("until you resume it")),
@@ -57,9 +57,10 @@ class PauseForm(ActionForm):
     )
 
     def clean(self) -> None:
-        """Tell the user if they have entered a time for a pause without an end."""
+        """Ask what the user means if they have entered a time for a pause without an end."""
         if self.cleaned_data.get("until") and not self.cleaned_data.get("length"):
-            self.notes.append(_("The pause has no end, because you chose “until you resume it”."))
+            text = _("You have entered an end. Choose “until a specific time”, or clear the end.")
+            self.add_error("length", text)
 
 
 def resolve_pause_end(values: Mapping[str, Any], *, now: datetime) -> datetime | None:

@@ -1,6 +1,7 @@
 """The target and the result of an entry in the audit log, in words."""
 
 from collections.abc import Iterable
+from datetime import datetime
 from uuid import UUID
 
 from django.utils.translation import gettext as _
@@ -9,7 +10,8 @@ from django.utils.translation import ngettext
 from backwave_django.conf import get_config
 from backwave_django.core.celery_names import readable_job_name
 from backwave_django.models import OperatorAction, Workflow
-from backwave_django.monitor.formats import format_number
+from backwave_django.monitor.formats import format_instant, format_number
+lazy from backwave_django.store.dismissals import Dismissal
 
 
 def prefetch_workflow_names(entries: Iterable[OperatorAction]) -> None:
@@ -29,12 +31,23 @@ def describe_target(entry: OperatorAction) -> str:
         text = ngettext("%(count)s job", "%(count)s jobs", number)
         return text % {"count": format_number(number)}
     if entry.target_kind == "failure":
-        return f"{_('failure')} {readable_job_name(entry.before['wire_name'])}"
+        return _("failure %(type)s") % {"type": readable_job_name(entry.before["wire_name"])}
     if entry.target_kind == "job":
-        return f"{_('job')} {entry.target}" if entry.target else _("a deleted job")
+        return _("job %(job)s") % {"job": entry.target} if entry.target else _("a deleted job")
     if name := getattr(entry, "workflow_name", None):
-        return f"{_('workflow')} {name} (…{entry.target[-4:]})"
+        return _("workflow %(name)s") % {"name": f"{name} (…{entry.target[-4:]})"}
     return f"{entry.target_kind} {entry.target}"
+
+
+def describe_dismissal(dismissal: Dismissal, *, clock: datetime) -> str:
+    """Return who has dismissed or corrected a job, when and why."""
+    if dismissal.corrected_as is None:
+        text = _("%(who)s dismissed this job %(when)s.")
+    else:
+        text = _("%(who)s corrected this job %(when)s. Job %(job)s has taken its place.")
+    when = format_instant(dismissal.at, now=clock)
+    text %= {"who": dismissal.actor_name, "when": when, "job": dismissal.corrected_as}
+    return f"{text} “{dismissal.reason}”" if dismissal.reason else text
 
 
 def describe_result(entry: OperatorAction) -> str:

@@ -15,6 +15,7 @@ from backwave_django.core.lifecycle.retries import MAX_ATTEMPTS
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.models import Job
 from backwave_django.monitor.formats import format_approximate_duration, format_duration
+lazy from backwave_django.store.dismissals import is_dismissed
 
 _RETRYING: Final = "retrying"
 #: An icon for each state, so that colour is not the only cue.
@@ -68,6 +69,10 @@ def job_badge(job: Job, *, now: datetime | None = None, waiting: str = "") -> Sa
     # A job has a fingerprint while its last attempt is a failure.
     if is_delayed and job.fingerprint is not None:
         return state_badge(_RETRYING, _("retrying"))
+    # A caller that has not read the column gets the plain state, instead of a query for each job.
+    if "dismissed_ending" not in job.get_deferred_fields() and is_dismissed(job):
+        label = _("%(state)s, dismissed") % {"state": monitor.state_label(job.state)}
+        return badge("dismissed", STATE_ICONS[job.state], label)
     return state_badge(job.state, waiting)
 
 

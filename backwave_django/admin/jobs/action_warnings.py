@@ -15,14 +15,16 @@ from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
 from backwave_django import monitor, operations
+from backwave_django.admin.display.audit import describe_dismissal
 from backwave_django.admin.jobs.action_results import describe_reasons, format_count
 from backwave_django.admin.jobs.selection import MAX_LISTED, JobSelection
-from backwave_django.core.actions import OWNER_CLOSED, STILL_NEEDED
+from backwave_django.core.actions import DISMISSED, OWNER_CLOSED, STILL_NEEDED
 from backwave_django.core.errors import StoreUnavailable
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.monitor.database import statement_timeout
 from backwave_django.monitor.formats import format_number
 from backwave_django.operations.arguments import find_started_at_most_once
+from backwave_django.store.dismissals import get_dismissal
 from backwave_django.store.sql.time_limits import StatementTimeout
 lazy from backwave_django.monitor.jobs.gatherers import name_gatherers
 lazy from backwave_django.operations.cancellations import count_affected_dependents
@@ -94,7 +96,7 @@ def warn_dependents_requeued(target: JobSelection) -> Iterator[str]:
         return
     try:
         with statement_timeout():
-            number = operations.count_dependents(target.ids_of_open_owners)
+            number = operations.count_dependents(target.ids_to_requeue)
     except StatementTimeout, StoreUnavailable:  # The store calls a timeout unavailable.
         yield _("Dependent jobs that were cancelled as a result are requeued too.")
         return
@@ -151,9 +153,19 @@ def warn_of_waiting_dependents(job_ids: Iterable[UUID]) -> Iterator[str]:
 
 def warn_steps_of_stopped_workflows(target: JobSelection) -> Iterator[str]:
     """Yield warnings about the steps of cancelled or restarted workflows, which a requeue skips."""
-    closed = target.find_jobs_of_closed_owners("requeue")
-    seals = (seal for job_id, seal in target.stopped_steps.items() if job_id not in closed)
+    skipped = target.find_jobs_of_closed_owners("requeue") | target.skipped_dismissed_ids
+    seals = (seal for job_id, seal in target.stopped_steps.items() if job_id not in skipped)
     return describe_reasons(seal.requeue_refusal for seal in seals)
+
+
+def warn_of_dismissed_jobs(target: JobSelection) -> Iterator[str]:
+    """Yield a warning about the dismissed jobs that a requeue skips, or asks about."""
+    if target.is_single_job and (dismissal := get_dismissal(target.jobs[0])):
+        yield describe_dismissal(dismissal, clock=target.clock or monitor.database_clock())
+    if target.omits_dismissed:
+        yield _("Dismissed jobs are not included.")
+    closed = target.find_jobs_of_closed_owners("requeue")
+    yield from describe_reasons([DISMISSED] * len(target.skipped_dismissed_ids - closed))
 
 
 def warn_jobs_of_closed_owners(action: str, target: JobSelection) -> Iterator[str]:
@@ -164,7 +176,7 @@ def warn_jobs_of_closed_owners(action: str, target: JobSelection) -> Iterator[st
 def warn_unique_key_already_succeeded(target: JobSelection) -> Iterator[str]:
     """Yield a warning about the jobs whose unique key has succeeded in another job since."""
     number = target.succeeded_duplicate_count
-    if number and target.selection is None and target.total == 1:
+    if number and target.is_single_job:
         yield _(
             "Another job with this unique key has succeeded since. Requeuing this job repeats "
             "that work."
@@ -178,7 +190,7 @@ def warn_superseded_debounced_jobs(target: JobSelection) -> Iterator[str]:
     """Yield a warning about the debounced jobs after which a newer one has failed too."""
     has_keys = any(kind.has_key for kind in target.kinds)
     number = len(operations.find_outdated(target.job_ids)) if has_keys else 0
-    if number and target.selection is None and target.total == 1:
+    if number and target.is_single_job:
         yield _("Another failed job with this unique key has newer arguments.")
     elif number:
         text = _(
@@ -258,6 +270,7 @@ def warn_of_repeated_work(target: JobSelection) -> Iterator[str]:
 #: The warnings of each action, in the order of its confirmation page.
 WARNINGS_BY_ACTION: Final[dict[str, Sequence[Callable[[JobSelection], Iterator[str]]]]] = {
     "requeue": (
+        warn_of_dismissed_jobs,
         warn_of_at_most_once_jobs,
         warn_steps_of_stopped_workflows,
         warn_mixed_error_messages,
@@ -273,5 +286,6 @@ WARNINGS_BY_ACTION: Final[dict[str, Sequence[Callable[[JobSelection], Iterator[s
     "cancel": (warn_running_jobs, warn_dependents_cancelled, warn_steps_skipped_by_cancel),
     "run_now": (warn_jobs_cannot_start,),
     "move": (),
+    "dismiss": (),
     "delete": (warn_unfinished_jobs_excluded, warn_needed_jobs_stay, warn_matching_schedules),
 }

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from backwave_django import monitor, operations
 from backwave_django.admin.base.actions import Action, ActionForm, ActionMessage, PluralText
+from backwave_django.admin.jobs.corrections import CORRECT
 from backwave_django.admin.jobs.unaffected import move_skips, run_now_skips
 from backwave_django.admin.jobs.waits import END_WAIT, SEND_EVENT
 from backwave_django.core.lifecycle.states import JobState
@@ -53,6 +54,7 @@ _OPERATION_FIELDS: Final = frozenset(
         "from_beginning",
         "from_step",
         "repeat_succeeded",
+        "include_dismissed",
         "drop_events",
         "with_parts",
         "with_gatherers",
@@ -83,11 +85,13 @@ def _count_applicable(name: str, target: JobSelection) -> int:
     A job must be in a state that the action takes. To start, it must not have a closed owner.
     """
     count = target.count_in_states(operations.STATES[name])
+    if name == "dismiss":
+        return count - target.dismissed_count
     if name not in STARTING_ACTIONS or not count:
         return count
     closed = target.find_jobs_of_closed_owners(name)
     if name == "requeue":
-        return count - len(closed | target.stopped_steps.keys())
+        return count - len(closed | target.stopped_steps.keys() | target.skipped_dismissed_ids)
     if name == "rerun" or target.selection is not None:
         return count - len(closed)
     # What remains is "run now" on jobs that were picked one by one. These are already loaded, so
@@ -210,6 +214,19 @@ ACTIONS: Final[tuple[Action[JobSelection], ...]] = (
         plural=gettext_lazy("Requeue jobs"),
         effect=gettext_lazy("Requeued jobs run again with all attempts available."),
         command=lambda target: _equivalent_management_command("backwave_requeue", target),
+    ),
+    CORRECT,
+    _make_job_action(
+        "dismiss",
+        lambda number: ngettext("Dismissed %(count)s job.", "Dismissed %(count)s jobs.", number),
+        permission="dismiss_job",
+        label=gettext_lazy("Dismiss job"),
+        plural=gettext_lazy("Dismiss jobs"),
+        effect=gettext_lazy(
+            "Dismissed jobs leave the Failures page and the alerts, and requeues skip them. They "
+            "keep their states and errors. Their pages show your name and your reason."
+        ),
+        command=lambda target: _equivalent_management_command("backwave_dismiss", target),
     ),
     _make_job_action(
         "rerun",

@@ -20,7 +20,7 @@ from django.utils import timezone
 from django.utils.html import format_html
 from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
-from django.utils.translation import gettext_lazy
+from django.utils.translation import gettext_lazy, pgettext_lazy
 
 from backwave_django import monitor
 from backwave_django.admin.base.actions import (
@@ -34,6 +34,7 @@ from backwave_django.admin.base.permissions import APP_LABEL, can_view_sensitive
 from backwave_django.admin.base.search import guess_filter_for_term, save_search_term
 from backwave_django.admin.display import cells
 from backwave_django.admin.jobs.actions import ACTIONS
+from backwave_django.admin.jobs.corrections import CORRECT
 from backwave_django.core.celery_names import readable_job_name
 from backwave_django.core.errors import UsageError
 from backwave_django.core.lifecycle.states import JobState
@@ -70,6 +71,7 @@ LIST_COLUMNS: Final = (
     "workflow",
     "owner",
     "exemption",
+    "dismissed_ending",
 )
 _BULK_ACTIONS: Final = tuple(action for action in ACTIONS if action.plural)
 
@@ -112,6 +114,17 @@ class JobAdmin(RowActionsAdmin):
             for name in ("payload", "output")
         ]
         return [*downloads, *super().get_urls()]
+
+    def has_action_permission(self, request: HttpRequest, action: Action[Any]) -> bool:
+        """Return whether the user may take an action.
+
+        A correction shows a job's arguments, and enqueues a job as the run form does.
+        """
+        if action is CORRECT:
+            may_run = has_perm(request, "view_jobtype") and has_perm(request, "run_jobtype")
+            if not (may_run and can_view_sensitive_data(request)):
+                return False
+        return super().has_action_permission(request, action)
 
     def download_view(self, request: HttpRequest, object_id: str, name: str) -> HttpResponse:
         """Send a job's whole ``payload`` or ``output`` as a file, masked as on the job's page."""
@@ -288,14 +301,16 @@ class JobAdmin(RowActionsAdmin):
     @admin.display(description=gettext_lazy("attempt"))
     def attempt(self, job: Job) -> str:
         """Return the job's current attempt and its maximum."""
+        if getattr(job, "is_unstarted", False):
+            return cells.EMPTY_CELL
         return cells.format_attempt_number(job)
 
-    @admin.display(description=gettext_lazy("due"))
+    @admin.display(description=pgettext_lazy("the time at which a job may start", "due"))
     def due(self, job: Job) -> SafeString | str:
         """Return when the job is due, if it is scheduled."""
         return cells.relative_time_html(job.due_at if job.state == JobState.SCHEDULED else None)
 
-    @admin.display(description=gettext_lazy("finished"))
+    @admin.display(description=pgettext_lazy("the time at which a job ended", "finished"))
     def ended(self, job: Job) -> SafeString | str:
         """Return when the job ended."""
         return cells.relative_time_html(job.terminal_at)

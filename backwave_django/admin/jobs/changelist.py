@@ -47,6 +47,7 @@ from backwave_django.monitor.jobs.short_ids import parse_job_id_prefix
 from backwave_django.monitor.jobs.superseded import read_cause_labels
 from backwave_django.monitor.owners import find_named_owner
 from backwave_django.monitor.redaction import render_arguments_preview
+from backwave_django.monitor.starts import find_unstarted_jobs
 from backwave_django.monitor.stats.counts import count_scheduled_jobs_by_timing
 from backwave_django.store.reads.pagination import (
     Cursor,
@@ -202,8 +203,12 @@ class JobChangeList(KeysetChangeList):
         now = self.wanted.now
         waiting = monitor.read_wait_labels(self.page.rows, clock=now)
         causes = read_cause_labels(self.page.rows)
-        durations = read_last_attempt_durations(self.page.rows)
+        unstarted = find_unstarted_jobs(self.page.rows)
+        durations = read_last_attempt_durations(
+            job for job in self.page.rows if job.pk not in unstarted
+        )
         for job in self.page.rows:
+            job.is_unstarted = job.pk in unstarted
             job.ran_for = durations.get(job.pk)
             job.cause_label = causes[job.pk]
             job.error = errors.get(job.pk, "")

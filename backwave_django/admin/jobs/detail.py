@@ -15,7 +15,7 @@ from django.http import HttpRequest
 from django.utils.html import format_html
 from django.utils.http import urlencode
 from django.utils.translation import gettext as _
-from django.utils.translation import ngettext
+from django.utils.translation import ngettext, pgettext
 from msgspec import Struct
 
 from backwave_django import monitor
@@ -23,6 +23,7 @@ from backwave_django.admin.base.actions import RowActionsAdmin
 from backwave_django.admin.base.permissions import can_view_sensitive_data, has_perm
 from backwave_django.admin.base.visibility import filter_visible_jobs
 from backwave_django.admin.display import cells
+from backwave_django.admin.display.audit import describe_dismissal
 from backwave_django.admin.display.links import link_ids, link_to_subject
 from backwave_django.admin.display.timeline import draw_attempts_timeline
 from backwave_django.admin.jobs.items import build_items_section
@@ -37,7 +38,7 @@ from backwave_django.jobs.masking.quotes import JobSecrets
 from backwave_django.jobs.masking.values import mask_secrets
 from backwave_django.jobs.payload.extended_types import MASK
 from backwave_django.jobs.records import get_stored_data
-from backwave_django.jobs.tags import OBSERVED_JOB_TAG, RERUN_OF_TAG
+from backwave_django.jobs.tags import CORRECTION_OF_TAG, OBSERVED_JOB_TAG, RERUN_OF_TAG
 from backwave_django.models import Job
 from backwave_django.monitor import redaction
 from backwave_django.monitor.jobs.calls import SharedCall
@@ -48,6 +49,7 @@ from backwave_django.monitor.jobs.superseded import read_cause_labels
 from backwave_django.monitor.retention import count_purged_snoozes, describe_job_retention
 from backwave_django.monitor.starts import count_starts
 from backwave_django.monitor.workflows import read_last_errors
+from backwave_django.store.dismissals import get_dismissal
 
 type LabelledValue = tuple[str, object]
 
@@ -161,12 +163,19 @@ class JobPageBuilder:
             "job": job,
             "badge": cells.job_badge(job, now=clock, waiting=waiting.get(job.pk, "")),
             "summary": monitor.add_give_up_reason(
-                detail.main_state_reason, job, last_error.message if last_error else None
+                self._without_keepers(detail.main_state_reason),
+                job,
+                last_error.message if last_error else None,
             ),
+            "keepers": [
+                link_ids(text, self._admin.row_url) for each in detail.keepers for text in each
+            ],
+            "dismissal": self._describe_dismissal(clock),
             "more_reasons": [
-                item.text
+                self._without_keepers(item.text)
                 for item in detail.reasons
                 if item.text not in {detail.main_state_reason, line_reason}
+                if item.code != "dismissed"
                 # This reason names an operator, which is information from the audit log.
                 if item.code != "closed_by" or has_perm(self._request, "view_operatoraction")
             ],
@@ -202,6 +211,18 @@ class JobPageBuilder:
             "payload": self._build_displayed_value(job, "payload"),
             "output": self._build_displayed_value(job, "output"),
         }
+
+    def _without_keepers(self, reason: str) -> str:
+        """Return a reason without the jobs that keep a limit's slots, which get a list."""
+        for sentences in self._detail.keepers:
+            reason = reason.replace(" " + " ".join(sentences), "")
+        return reason
+
+    def _describe_dismissal(self, clock: datetime) -> str:
+        dismissal = get_dismissal(self._detail.job)
+        if dismissal is None:
+            return ""
+        return link_ids(describe_dismissal(dismissal, clock=clock), self._admin.row_url)
 
     def _live_context(self, clock: datetime) -> dict[str, Any]:
         """Return the latest log lines and stack sample of the running attempt, if there is one."""
@@ -286,7 +307,7 @@ class JobPageBuilder:
         optional = (
             (_("Unique key"), job.unique_key and self._secrets.mask(job.unique_key)),
             *((_("Limit key"), key) for key in job_limit_keys(job.limit_key)),
-            (_("Share"), job.share or None),
+            (pgettext("a group of jobs that takes turns with others", "Share"), job.share or None),
             (_("Schedule"), job.schedule),
             (_("Workflow"), self._workflow_link(job.workflow)),
         )
@@ -300,7 +321,10 @@ class JobPageBuilder:
 
     def _time_fields(self, job: Job, clock: datetime) -> Iterator[LabelledValue]:
         yield _("Enqueued"), cells.relative_time_html(job.created_at, now=clock)
-        yield _("Due"), cells.relative_time_html(job.due_at, now=clock)
+        yield (
+            pgettext("the time at which a job may start", "Due"),
+            cells.relative_time_html(job.due_at, now=clock),
+        )
         if job.spent and job.retry_until is not None and job.terminal_at is None:
             yield _("Retries end"), cells.relative_time_html(job.retry_until, now=clock)
         if job.deadline is not None:
@@ -321,9 +345,13 @@ class JobPageBuilder:
             yield _("Runs if its owner is closed"), _("Yes")
 
     def _build_tag_field(self, name: str, value: object) -> LabelledValue:
-        if name in {OBSERVED_JOB_TAG, RERUN_OF_TAG} and (job_id := parse_id_or_none(str(value))):
-            label = _("Observed job") if name == OBSERVED_JOB_TAG else _("Rerun of")
-            return label, self._link_to_job(job_id)
+        labels = {
+            OBSERVED_JOB_TAG: _("Observed job"),
+            RERUN_OF_TAG: _("Rerun of"),
+            CORRECTION_OF_TAG: _("Correction of"),
+        }
+        if name in labels and (job_id := parse_id_or_none(str(value))):
+            return labels[name], self._link_to_job(job_id)
         return _("Tag %(tag)s") % {"tag": name}, value
 
     def _checkpoint_summary_fields(self, clock: datetime) -> Iterator[LabelledValue]:
@@ -357,7 +385,10 @@ class JobPageBuilder:
         yield _("Pump"), lease.pump_id if pump is None else f"{pump.pump} ({pump.label})"
         yield _("Running since"), cells.relative_time_html(lease.acquired_at, now=clock)
         if call := self._detail.running_call:
-            yield _("Call"), self._link_to_call(call, is_running=True)
+            yield (
+                pgettext("one run of a batch function", "Call"),
+                self._link_to_call(call, is_running=True),
+            )
 
     def _build_attempt_row(self, attempt: monitor.AttemptDetail, clock: datetime) -> AttemptRow:
         job = self._detail.job
@@ -408,7 +439,8 @@ class JobPageBuilder:
         self, relative: monitor.RelatedJob, labels: Mapping[UUID, str]
     ) -> DependencyRow:
         if relative.job is None:
-            return DependencyRow(f"{relative.id} ({_('deleted')})", None, "", not relative.settled)
+            name = _("%(job)s (deleted)") % {"job": relative.id}
+            return DependencyRow(name, None, "", not relative.settled)
         return DependencyRow(
             name=f"{readable_job_name(relative.job.wire_name)} {relative.id}",
             url=self._admin.row_url(relative.id),

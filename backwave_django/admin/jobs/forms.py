@@ -86,6 +86,7 @@ class RequeueForm(_PartsForm):
         "from_step",
         "drop_events",
         "repeat_succeeded",
+        "include_dismissed",
     )
     #: Offers a trial requeue, in which the other jobs follow only if the first few succeed.
     number = forms.ChoiceField(label=gettext_lazy("Jobs"), required=False)
@@ -126,11 +127,17 @@ class RequeueForm(_PartsForm):
             "Their work is then done twice."
         ),
     )
+    include_dismissed = forms.BooleanField(
+        label=gettext_lazy("Requeue although dismissed"),
+        help_text=gettext_lazy("The job runs with its original arguments."),
+    )
 
     def __init__(self, data: Any, *, target: JobSelection, **kwargs: Any) -> None:
         super().__init__(data, target=target, **kwargs)
         if not _may_skip_succeeded_duplicates(target):
             del self.fields["repeat_succeeded"]
+        if not (target.is_single_job and target.dismissed_count):
+            del self.fields["include_dismissed"]
         if not target.gatherers:
             del self.fields["with_gatherers"]
         self._offer_trial(target)
@@ -160,8 +167,7 @@ class RequeueForm(_PartsForm):
         if not _has_saved_progress(target):
             del self.fields["from_beginning"]
         has_steps = "from_beginning" in self.fields
-        is_single_job = target.selection is None and target.total == 1
-        names = target.step_names if has_steps and is_single_job else []
+        names = target.step_names if has_steps and target.is_single_job else []
         _offer_steps(self, names, default=_("resume where it left off"))
         # These are the three values of Django's ``NullBooleanSelect``, with clearer labels.
         self.fields["drop_events"].widget.choices = [
@@ -221,7 +227,7 @@ def _may_skip_succeeded_duplicates(target: JobSelection) -> bool:
     A requeue skips a job if its unique key has since succeeded in another job. The chosen jobs are
     checked for that. Their dependents are not, so any dependent counts as one that may be skipped.
     """
-    if target.selection is None and target.total == 1:
+    if target.is_single_job:
         return False
     if target.succeeded_duplicate_count:
         return True
@@ -280,6 +286,7 @@ class DeleteForm(_PartsForm):
 FORM_BY_ACTION: Final[dict[str, type[ActionForm]]] = {
     "cancel": CancelForm,
     "delete": DeleteForm,
+    "dismiss": ActionForm,
     "move": MoveToQueueForm,
     "requeue": RequeueForm,
     "rerun": RerunForm,

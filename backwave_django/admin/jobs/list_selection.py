@@ -13,8 +13,9 @@ from typing import Any, Final
 from uuid import UUID
 
 from django.contrib.admin.helpers import ACTION_CHECKBOX_NAME
-from django.db.models import QuerySet
+from django.db.models import Q, QuerySet
 from django.http import HttpRequest
+from django.utils.http import urlencode
 from django.utils.translation import gettext as _
 
 from backwave_django import monitor, operations
@@ -30,6 +31,7 @@ from backwave_django.core.errors import UsageError
 from backwave_django.jobs.ids import parse_id_or_none
 from backwave_django.models import Job
 from backwave_django.monitor.database import statement_timeout
+from backwave_django.store.dismissals import IS_DISMISSED
 
 #: The form fields that select all matching jobs, and the time at which they were selected.
 SELECT_ALL_FIELD: Final = "everything"
@@ -95,24 +97,30 @@ def _select_all_matching(
     }
     confirmed = _decode_ids(request.POST[COUNTED_FIELD]) if COUNTED_FIELD in request.POST else None
     move_progress = MoveProgress(request) if action == "move" else None
-    # Leave out the jobs that the action would not change. Otherwise, a user who repeats it would
-    # get the same first jobs each time. For a move, the page guesses these jobs from the user's
-    # previous move. That guess must not apply to a confirmed move, which may have other values.
-    if action == "run_now":
-        options["without"] = run_now_skips(now=now)
-    elif move_progress and move_progress.values and confirmed is None:
-        options["without"] = move_skips(**move_progress.values)
-    matching = monitor.MatchingJobs(conditions, **options)
+    # For a move, the page guesses the unchanged jobs from the user's previous move. That guess must
+    # not apply to a confirmed move, which may have other values.
+    without = _match_unchanged_jobs(action, move_progress if confirmed is None else None, now=now)
+    matching = monitor.MatchingJobs(conditions, **options, without=without)
     # Before the requeue of a failure, the page warns if its jobs have different error messages.
     reads_messages = (
         action == "requeue" and "fingerprint" in filters and can_view_sensitive_data(request)
     )
     # One job more than the maximum is read, to find out whether more match.
     most = selection.MAX_JOBS_PER_ACTION
+    counting: dict[str, Any] = {
+        "count": most + 1,
+        "among": confirmed,
+        "is_timed": True,
+        "messages": reads_messages,
+    }
     with statement_timeout():
-        found = matching.count_jobs(
-            count=most + 1, among=confirmed, is_timed=True, messages=reads_messages
-        )
+        found = matching.count_jobs(**counting)
+        # A requeue counts the dismissed jobs that it will skip, unless they crowd other jobs out.
+        is_crowded = len(found) > most and any(kind.is_dismissed for kind in found.values())
+        omits_dismissed = action == "requeue" and is_crowded
+        if omits_dismissed:
+            matching = monitor.MatchingJobs(conditions, **options, without=IS_DISMISSED)
+            found = matching.count_jobs(**counting)
     counted = dict(islice(found.items(), most))
     has_more = len(found) > most or MORE_FIELD in request.POST
     hidden_fields = [
@@ -125,7 +133,7 @@ def _select_all_matching(
     back_url = request.get_full_path()
     if FROM_FAILURES_FIELD in request.POST and has_perm(request, "view_failuregroup"):
         hidden_fields.append((FROM_FAILURES_FIELD, "1"))
-        back_url = admin.url("changelist", model="failuregroup")
+        back_url = _build_failures_url(admin, owner=filters.get("owner"))
     return JobSelection(
         jobs=[
             Job(pk=job_id, wire_name=kind.wire_name, queue=kind.queue, state=kind.state)
@@ -139,9 +147,27 @@ def _select_all_matching(
         filter_values=filters,
         has_more=has_more,
         dropped_count=0 if confirmed is None else len(confirmed) - len(counted),
+        omits_dismissed=omits_dismissed,
         move_progress=move_progress,
         **_view_permissions(request),
     )
+
+
+def _match_unchanged_jobs(action: str, move: MoveProgress | None, *, now: datetime) -> Q | None:
+    """Match the jobs that an action would not change.
+
+    Unless those are left out, a user who repeats the action gets the same first jobs each time.
+    """
+    if action == "run_now":
+        return run_now_skips(now=now)
+    if action == "dismiss":
+        return IS_DISMISSED
+    return move_skips(**move.values) if move and move.values else None
+
+
+def _build_failures_url(admin: ReadOnlyAdmin, *, owner: str | None) -> str:
+    url = admin.url("changelist", model="failuregroup")
+    return url if owner is None else f"{url}?{urlencode({'owner': owner})}"
 
 
 def _apply_name_search(

@@ -30,8 +30,9 @@ from backwave_django.core.lifecycle.states import REQUEUEABLE_STATES, TERMINAL_J
 from backwave_django.models import Job
 from backwave_django.monitor.formats import format_number
 from backwave_django.operations.arguments import iter_slices
-from backwave_django.operations.requeues import find_stopped_steps
+from backwave_django.operations.requeues import find_dismissed, find_stopped_steps
 from backwave_django.store import default_store
+from backwave_django.store.dismissals import is_dismissed
 lazy from backwave_django.admin.jobs.unaffected import MoveProgress
 lazy from backwave_django.core.lifecycle.checkpoints import WaitKind
 lazy from backwave_django.core.lifecycle.workflow_seals import WorkflowSeal
@@ -97,6 +98,8 @@ class JobSelection(Struct, frozen=True, dict=True):
     filter_values: Mapping[str, str] = field(default_factory=dict)
     has_more: bool = False
     dropped_count: int = 0
+    #: Whether dismissed jobs match too, but were not counted, because they would crowd others out.
+    omits_dismissed: bool = False
     #: The new queue and priority of an unfinished move. Jobs that already have them are left out.
     move_progress: MoveProgress | None = None
     #: Whether the user may see who paused a queue and why, the jobs' arguments, and schedules.
@@ -118,6 +121,7 @@ class JobSelection(Struct, frozen=True, dict=True):
                 has_schedule=bool(job.schedule),
                 has_workflow=job.workflow is not None,
                 has_owner=job.owner is not None,
+                is_dismissed=is_dismissed(job),
             )
             for job in jobs
         )
@@ -127,6 +131,23 @@ class JobSelection(Struct, frozen=True, dict=True):
     def total(self) -> int:
         """The number of jobs."""
         return self.kinds.total()
+
+    @property
+    def is_single_job(self) -> bool:
+        """Whether the user has picked exactly one job."""
+        return self.selection is None and self.total == 1
+
+    @property
+    def dismissed_count(self) -> int:
+        """The number of dismissed jobs."""
+        return sum(number for kind, number in self.kinds.items() if kind.is_dismissed)
+
+    @cached_property
+    def skipped_dismissed_ids(self) -> set[UUID]:
+        """The dismissed jobs that a requeue skips. That of a single job asks the user instead."""
+        if self.is_single_job or not self.dismissed_count:
+            return set()
+        return find_dismissed(self.job_ids)
 
     @cached_property
     def succeeded_duplicate_count(self) -> int:
@@ -153,6 +174,11 @@ class JobSelection(Struct, frozen=True, dict=True):
     def ids_of_open_owners(self) -> list[UUID]:
         """The IDs of the jobs, except those that a closed owner keeps from running."""
         return [job_id for job_id in self.job_ids if job_id not in self._states_of_closed_jobs]
+
+    @property
+    def ids_to_requeue(self) -> list[UUID]:
+        """The ``ids_of_open_owners``, except those that a requeue skips as dismissed."""
+        return [each for each in self.ids_of_open_owners if each not in self.skipped_dismissed_ids]
 
     def find_jobs_of_closed_owners(self, action: str) -> set[UUID]:
         """Return the jobs that an action leaves out, because their owners are closed."""
@@ -211,7 +237,7 @@ class JobSelection(Struct, frozen=True, dict=True):
         """The other jobs that have failed because one of these jobs, a part of theirs, failed."""
         if self.selection is not None and not any(kind.is_parent for kind in self.kinds):
             return []
-        return sorted(find_gatherers(self.ids_of_open_owners))
+        return sorted(find_gatherers(self.ids_to_requeue))
 
     def count_in_states(self, states: frozenset[JobState]) -> int:
         """Return how many of the jobs are in one of ``states``."""

@@ -9,7 +9,7 @@ from typing import Any, Final
 from django import forms
 from django.http import HttpRequest
 from django.utils.translation import gettext as _
-from django.utils.translation import gettext_lazy
+from django.utils.translation import gettext_lazy, pgettext_lazy
 
 from backwave_django import monitor, operations
 from backwave_django.admin.base.actions import (
@@ -180,7 +180,9 @@ class SendEventForm(_WaitForm):
 class EndWaitForm(_WaitForm):
     """The form that asks which sleep, or which wait for an event, to end."""
 
-    name = forms.CharField(label=gettext_lazy("Wait"), strip=False)
+    name = forms.CharField(
+        label=pgettext_lazy("noun: a job's sleep or wait for an event", "Wait"), strip=False
+    )
 
     def __init__(self, data: Any, *, target: JobSelection, **kwargs: Any) -> None:
         super().__init__(data, target=target, **kwargs)

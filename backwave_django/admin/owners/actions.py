@@ -8,7 +8,7 @@ from django.db.models import Model
 from django.utils.html import format_html, format_html_join
 from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
-from django.utils.translation import gettext_lazy
+from django.utils.translation import gettext_lazy, pgettext_lazy
 from msgspec import Struct
 
 from backwave_django import monitor, operations
@@ -40,7 +40,7 @@ class EraseForm(ActionForm):
     """The form that asks when to erase, and why."""
 
     after = forms.ChoiceField(
-        label=gettext_lazy("Erase"),
+        label=pgettext_lazy("verb, followed by when", "Erase"),
         choices=[
             ("0 seconds", gettext_lazy("now")),
             ("1 day", gettext_lazy("in 1 day")),
@@ -172,7 +172,7 @@ _ACTIONS: Final = (
         effect=gettext_lazy(
             "This closes the owner now. At the time that you choose, workers delete its jobs with "
             "their arguments, outputs and logs, and its schedules. You cannot undo that. Your own "
-            "rows stay."
+            "rows stay. So do jobs without an owner, even if they have this owner's data."
         ),
         form=EraseForm,
         destructive=True,

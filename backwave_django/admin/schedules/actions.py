@@ -1,7 +1,7 @@
 """The admin's actions on a schedule."""
 
 from collections.abc import Callable, Mapping
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, Final
 
 from django.utils.translation import gettext as _
@@ -18,6 +18,7 @@ from backwave_django.admin.base.actions import (
 from backwave_django.admin.base.pauses import warn_of_global_pause
 from backwave_django.admin.schedules.job_types import schedulable_types
 from backwave_django.core.actions import ActionResult, ScheduleActionResult
+from backwave_django.core.durations import as_duration
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.schedules.rules import add_dates
 from backwave_django.core.schedules.schedule import ScheduleSpec
@@ -85,11 +86,20 @@ def _get_text_for_saved(spec: ScheduleSpec, *, now: datetime) -> str:
     return _("Saved schedule %(schedule)s.")
 
 
+def _parse_interval(text: str) -> timedelta:
+    """Parse an interval. Raises ``InvalidOption`` in an operator's words, not a programmer's."""
+    try:
+        return as_duration(text, option="every", minimum=timedelta(seconds=1))
+    except InvalidOption:
+        hint = _("enter an interval from one second to ten years, such as 90, 15m, 4h or 1d")
+        raise InvalidOption("every", text, hint) from None
+
+
 def _build_spec(row: Schedule | None, values: Mapping[str, Any]) -> ScheduleSpec:
     """Return the schedule that a form describes. ``row`` is the one that it changes."""
     every_text = values["every"].strip()
     cron = values["cron"].strip() or None
-    every = monitor.parse_duration(every_text, option="every") if every_text else None
+    every = _parse_interval(every_text) if every_text else None
     if cron is None and every is None:
         raise InvalidOption("cron", None, _("enter a cron expression or an interval"))
     if cron is not None and every is not None:

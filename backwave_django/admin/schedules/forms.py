@@ -8,7 +8,7 @@ from django.conf import settings
 from django.http import HttpRequest
 from django.utils.timezone import override as override_timezone
 from django.utils.translation import gettext as _
-from django.utils.translation import gettext_lazy
+from django.utils.translation import gettext_lazy, pgettext_lazy
 
 from backwave_django import monitor
 from backwave_django.admin.argument_fields import JsonField, coerce_json_arguments
@@ -69,7 +69,7 @@ class ScheduleForm(ActionForm):
         ),
     )
     start_at = forms.CharField(
-        label=gettext_lazy("Start"),
+        label=pgettext_lazy("a schedule's first time", "Start"),
         required=False,
         max_length=_MAX_DATE_CHARS,
         help_text=gettext_lazy(
@@ -78,7 +78,7 @@ class ScheduleForm(ActionForm):
         ),
     )
     end_at = forms.CharField(
-        label=gettext_lazy("End"),
+        label=pgettext_lazy("a schedule's last time", "End"),
         required=False,
         max_length=_MAX_DATE_CHARS,
         help_text=gettext_lazy("Optional: the last day or time at which the schedule may run."),

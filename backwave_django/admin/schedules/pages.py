@@ -7,7 +7,7 @@ from typing import Any, Final
 from django.utils.functional import Promise
 from django.utils.html import format_html
 from django.utils.translation import gettext as _
-from django.utils.translation import gettext_lazy, ngettext
+from django.utils.translation import gettext_lazy, ngettext, pgettext
 from msgspec import Struct
 
 from backwave_django import monitor
@@ -139,7 +139,10 @@ def _rule_fields(view: ScheduleView) -> Iterator[tuple[str, object]]:
     row = view.schedule
     yield _("Rule"), f"{view.rule or '-'} · {view.raw}"
     yield _("Time zone"), row.timezone
-    for label, instant in ((_("Start"), row.start_at), (_("End"), row.end_at)):
+    for label, instant in (
+        (pgettext("a schedule's first time", "Start"), row.start_at),
+        (pgettext("a schedule's last time", "End"), row.end_at),
+    ):
         if instant is not None:
             yield label, _format_in_schedule_and_user_zones(instant, row.timezone)[0]
     yield _("Job type"), readable_job_name(row.wire_name)
@@ -163,7 +166,7 @@ def _schedule_summary_fields(view: ScheduleView, clock: datetime) -> Iterator[tu
     for limit_key in job_limit_keys(row.limit_key):
         yield _("Limit key"), limit_key
     if row.share:
-        yield _("Share"), row.share
+        yield pgettext("a group of jobs that takes turns with others", "Share"), row.share
     if row.about:
         yield _("About"), row.about
     if row.job_owner:

@@ -41,6 +41,11 @@ class Command(DatabaseCommand):
             help="Requeue a job even if another job with its unique key has succeeded since.",
         )
         parser.add_argument(
+            "--include-dismissed",
+            action="store_true",
+            help="Requeue a job even if an operator has dismissed or corrected it.",
+        )
+        parser.add_argument(
             "--drop-events",
             action="store_true",
             help="With --from-step or --from-beginning, discard the events that the job has "
@@ -70,6 +75,7 @@ class Command(DatabaseCommand):
             "from_beginning",
             "from_step",
             "repeat_succeeded",
+            "include_dismissed",
             "drop_events",
             "with_gatherers",
         )

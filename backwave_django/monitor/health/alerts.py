@@ -11,6 +11,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import NamedTuple
+from urllib.parse import parse_qsl
 
 from django.db.models import Value
 from django.utils.http import urlencode
@@ -394,7 +395,7 @@ def _failure_alerts(
     """
     for failure in failures:
         # Quarantined jobs get an alert of their own, so ``dead`` has only the dead letters.
-        dead = failure.dead._replace(number=failure.dead.number - failure.quarantined.number)
+        dead = failure.dead_lettered
         params = {
             "type": readable_job_name(failure.wire_name),
             "error": failure.error.rpartition(".")[2],
@@ -435,11 +436,13 @@ def _failure_alerts(
                     "ones by their IDs. To list the jobs: %(command)s"
                 )
                 command += " --dry-run"
-            if failure.has_only_stopped_steps:
+            if failure.has_nothing_to_requeue:
                 remedy = _(
-                    "Their workflows were cancelled or restarted, so no requeue runs these jobs. "
-                    "To end this alert, acknowledge the failure."
+                    "No requeue runs these jobs, because their owners are closed, or their "
+                    "workflows were cancelled or restarted. To end this alert, dismiss them: "
+                    "%(command)s"
                 )
+                command = _format_command("backwave_dismiss", dict(parse_qsl(about[1])))
             yield new_alert("failing", text, remedy % {"command": command}, about)
         elif failure.retrying:
             remedy = _("Fix the cause. The jobs are retried automatically.")
@@ -479,12 +482,14 @@ def _build_requeue_link_and_command(
 
 def _link_and_requeue(filters: Mapping[str, str]) -> tuple[tuple[str, str], str]:
     """Return the ``Alert.about`` and the requeue command for the jobs that match ``filters``."""
+    return ("jobs", urlencode(filters)), _format_command("backwave_requeue", filters)
+
+
+def _format_command(command: str, filters: Mapping[str, str]) -> str:
     options = (
         word for name, value in filters.items() for word in (f"--{name.replace('_', '-')}", value)
     )
-    return ("jobs", urlencode(filters)), remedies.format_manage_command(
-        "backwave_requeue", *options
-    )
+    return remedies.format_manage_command(command, *options)
 
 
 def _pump_health_alerts(pumps: Sequence[PumpView], clock: datetime) -> Iterator[Alert]:

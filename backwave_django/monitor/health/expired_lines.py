@@ -7,6 +7,7 @@ from backwave_django.models import Job
 from backwave_django.monitor.failures import FailureGroupSummary
 from backwave_django.monitor.jobs.lines import EXPIRED_IN_LINE, stopped_by_condition
 from backwave_django.monitor.stats.counts import COUNT_LIMIT, CappedCount
+from backwave_django.store.dismissals import IS_DISMISSED
 
 
 def count_expired_in_line(rows: Sequence[FailureGroupSummary]) -> dict[str, CappedCount]:
@@ -16,7 +17,7 @@ def count_expired_in_line(rows: Sequence[FailureGroupSummary]) -> dict[str, Capp
         return {}
     since = min(row.first_at for row in rows)
     expired = Job.objects.using(get_config().database).filter(
-        EXPIRED_IN_LINE, terminal_at__gte=since
+        EXPIRED_IN_LINE, ~IS_DISMISSED, terminal_at__gte=since
     )
     if not expired.exists():
         return {}

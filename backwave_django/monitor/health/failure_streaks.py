@@ -41,10 +41,11 @@ _ENDED_JOBS_LOOKBACK: Final = timedelta(minutes=30)
 _MIN_PERIODS_WITH_ENDED_JOBS: Final = 3
 _BAD_KINDS: Final = sorted(kind.value for kind in (*FAILURE_KINDS, OutcomeKind.RELEASED))
 
-# ``count(failed_at)`` leaves out the jobs that have ended without ever failing.
+# ``count(failed_at)`` leaves out the jobs that have ended without ever failing, or are dismissed.
 _COUNT_JOBS_ENDED_AFTER_FAILURE: Final = Statement(
     " UNION ALL ".join(
-        "SELECT wire_name, count(failed_at) AS number FROM (SELECT wire_name, failed_at"  # noqa: S608 - constants
+        "SELECT wire_name, count(failed_at) AS number FROM (SELECT wire_name,"  # noqa: S608 - constants
+        " CASE WHEN dismissed_ending = terminal_at THEN NULL ELSE failed_at END AS failed_at"
         f" FROM {{job}} WHERE state = '{state}' AND state IN {{terminal}}"
         f" AND terminal_at >= %(since)s ORDER BY terminal_at DESC LIMIT {COUNT_LIMIT}) AS ended"
         " GROUP BY wire_name"

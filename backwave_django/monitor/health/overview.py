@@ -4,7 +4,7 @@ It is read in a bounded number of bounded statements.
 """
 
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence, Set
+from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Any, Final, NamedTuple
 
@@ -15,10 +15,14 @@ from backwave_django.conf import get_config
 from backwave_django.core.lifecycle.states import JobState
 from backwave_django.jobs.records import Alert, JobProgress
 from backwave_django.models import Job, Lease, OperatorAction
-from backwave_django.monitor.failure_messages import read_failure_messages
+from backwave_django.monitor.failure_messages import FailureMessageGroup, read_failure_messages
 from backwave_django.monitor.failures import FailureGroupSummary
 from backwave_django.monitor.health.alert_rules import get_alert_failure, shorten_alerts
-from backwave_django.monitor.health.alerts import compute_alerts, read_alert_inputs
+from backwave_django.monitor.health.alerts import (
+    RECENT_FAILURE_WINDOW,
+    compute_alerts,
+    read_alert_inputs,
+)
 from backwave_django.monitor.health.holds import add_recent_outages
 from backwave_django.monitor.jobs.records import get_job_progress
 from backwave_django.monitor.outages import LimitOutage, read_outages
@@ -40,6 +44,8 @@ MAX_ROWS_PER_LIST: Final = 5
 MAX_ACTIONS: Final = 50
 #: The number of a failure's newest jobs among which its alert quotes the most common message.
 _JOBS_PER_MESSAGE: Final = 20
+
+type FailuresByCause = Mapping[tuple[str, str], FailureGroupSummary]
 
 
 class ChartMarker(NamedTuple):
@@ -68,11 +74,11 @@ class SystemOverview(NamedTuple):
     #: The jobs whose last attempt failed, and that will run again or are running.
     retrying: CappedCount
     failures: Sequence[FailureGroupSummary]
-    #: The error message for each alert about a failure, by job name and fingerprint.
-    error_messages: Mapping[tuple[str, str], str]
-    #: The job name and fingerprint of each failure whose jobs a requeue would all skip, because
-    #: their workflows were cancelled or restarted.
-    stopped_failures: Set[tuple[str, str]]
+    #: The dead letters that nobody has dismissed.
+    dead_lettered: CappedCount
+    #: All failures, and the error messages of those with an alert, by job name and fingerprint.
+    all_failures: FailuresByCause
+    error_messages: Mapping[tuple[str, str], Sequence[FailureMessageGroup]]
     queues: Sequence[QueueView]
     pumps: Sequence[PumpView]
     running: Sequence[tuple[Lease, JobProgress | None]]
@@ -100,7 +106,12 @@ def read_overview(
     audit_log = OperatorAction.objects.using(alias).filter(part_of__isnull=True)
     actions = list(audit_log.order_by("-id")[:MAX_ACTIONS])
     activity = read_attempt_history(span, clock=clock)
-    problems = compute_alerts(clock=clock, inputs=inputs)
+    failures = {(row.wire_name, row.fingerprint): row for row in inputs.failing}
+    # A display keeps only the first alerts with each code, so those that are over come last.
+    problems = sorted(
+        compute_alerts(clock=clock, inputs=inputs),
+        key=lambda alert: is_about_past_failure(alert, failures, clock=clock),
+    )
     outages = read_outages(clock=clock) if inputs.has_holds else ()
     markers = sorted(_iter_chart_markers(actions, inputs.pumps, since=activity.total.at))
     active_schedules.sort(key=lambda view: view.next_at or clock)
@@ -116,9 +127,8 @@ def read_overview(
         due=_add_counts([view.counts.due for view in inputs.queues]),
         retrying=_add_counts([row.retrying for row in inputs.failing]),
         error_messages=_read_error_messages(problems, inputs.failing) if sensitive else {},
-        stopped_failures={
-            (row.wire_name, row.fingerprint) for row in inputs.failing if row.has_only_stopped_steps
-        },
+        all_failures=failures,
+        dead_lettered=_add_counts([row.dead_lettered for row in inputs.failing]),
         oldest_due=min(filter(None, oldest_due_times), default=None),
         failures=sorted(inputs.failing, key=lambda row: row.is_acknowledged)[:MAX_ROWS_PER_LIST],
         queues=sort_queues_by_urgency(inputs.queues)[:MAX_ROWS_PER_LIST],
@@ -129,6 +139,12 @@ def read_overview(
     )
 
 
+def is_about_past_failure(alert: Alert, failures: FailuresByCause, *, clock: datetime) -> bool:
+    """Return whether an alert is about a failure that no job has had for a while."""
+    failure = failures.get(get_alert_failure(alert))
+    return failure is not None and clock - failure.last_at >= RECENT_FAILURE_WINDOW
+
+
 def _add_counts(counts: Sequence[CappedCount]) -> CappedCount:
     return CappedCount(
         sum(count.number for count in counts), more=any(count.more for count in counts)
@@ -137,17 +153,13 @@ def _add_counts(counts: Sequence[CappedCount]) -> CappedCount:
 
 def _read_error_messages(
     alerts: Sequence[Alert], all_failures: Sequence[FailureGroupSummary]
-) -> dict[tuple[str, str], str]:
+) -> dict[tuple[str, str], list[FailureMessageGroup]]:
     alerted = set(map(get_alert_failure, shorten_alerts(alerts)))
     failures = [row for row in all_failures if (row.wire_name, row.fingerprint) in alerted]
     if not failures:
         return {}
     messages = read_failure_messages(failures, max_jobs_per_group=_JOBS_PER_MESSAGE)
-    return {
-        (row.wire_name, row.fingerprint): messages[row.key][0].text
-        for row in failures
-        if messages[row.key]
-    }
+    return {(row.wire_name, row.fingerprint): messages[row.key] for row in failures}
 
 
 def _iter_chart_markers(

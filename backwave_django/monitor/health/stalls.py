@@ -149,10 +149,8 @@ def _stalled_queue_alert(stall: QueueStall, clock: datetime) -> Alert:
     slot_sentences = [_("The slots are occupied by %(types)s.") % params] if stall.occupants else []
     match stall.cause:
         case StallCause.HUNG:
-            text = (
-                f"{wait_sentence} {_('Hung jobs block them.')} "
-                f"{_describe_hung_jobs(stall.occupants, clock)}"
-            )
+            hung_jobs = _describe_hung_jobs(stall.occupants, clock)
+            text = " ".join([wait_sentence, _("Hung jobs block them."), hung_jobs])
             return new_alert("hung", text, _advice_for_hung_jobs(stall.occupants, group), about)
         case StallCause.STUCK:
             text = _(
@@ -173,7 +171,7 @@ def _stalled_queue_alert(stall: QueueStall, clock: datetime) -> Alert:
             remedy = _("Give the QUEUES weights, or start a pump for this queue: %(alone)s")
             return new_alert("starved", text, remedy % params, about)
         case StallCause.UNCLAIMED:
-            text = f"{wait_sentence} {_('Its pumps are not claiming them.')}"
+            text = wait_sentence + " " + _("Its pumps are not claiming them.")
             remedy = _("End any transaction that locks the jobs, or restart the pumps: %(command)s")
             if all(pump.exits_after_running_jobs for pump in view.pumps):
                 remedy = _("Start a pump: %(command)s")

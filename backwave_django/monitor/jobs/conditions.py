@@ -26,6 +26,7 @@ from backwave_django.models import Job
 from backwave_django.models.choices import STATE_CHOICES
 from backwave_django.monitor.formats import parse_datetime_or_age, parse_user_datetime
 from backwave_django.monitor.jobs.filters import (
+    DISMISSED,
     FILTERS,
     MESSAGE,
     SEARCH,
@@ -33,6 +34,7 @@ from backwave_django.monitor.jobs.filters import (
     STATE,
     TIMING,
     UNTIL,
+    fingerprint_condition,
     normalize_filter_value,
     timing_condition,
 )
@@ -131,7 +133,10 @@ class JobConditions:
         """
         condition = Q() if state is None else Q(state=state.value)
         for name, job_filter in FILTERS.items():
-            if job_filter.condition and (text := self.texts.get(name)):
+            text = self.texts.get(name)
+            if text and name == "fingerprint" and self.texts.get(DISMISSED) in {"yes", "any"}:
+                condition &= fingerprint_condition(text, with_dismissed=True)
+            elif text and job_filter.condition:
                 condition &= job_filter.condition(text)
         if text := self.texts.get(TIMING):
             condition &= timing_condition(text, now=self.now)
@@ -206,6 +211,8 @@ class JobConditions:
         return Segment(columns=("wire_name", "id"), condition=Q(wire_name__range=(name, name)))
 
     def _condition_for_filters(self, names: Collection[str], state: JobState | None) -> Q:
+        if "fingerprint" in names:  # Its meaning depends on that other filter.
+            names = {*names, DISMISSED}
         texts = {name: text for name, text in self.texts.items() if name in names}
         return JobConditions(texts, self.now).to_q_for_state(state)
 

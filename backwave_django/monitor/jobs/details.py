@@ -107,6 +107,8 @@ class JobDetail(NamedTuple):
     saved: SavedSteps
     #: The queue and the limit keys whose limits block the job.
     limits: tuple[str, ...]
+    #: For each of those keys, the sentences in ``reasons`` about the jobs that keep its slots.
+    keepers: tuple[list[str], ...]
     parts: PartsProgress | None
     #: The first job of the line in which this one waits.
     first_in_line: Job | None
@@ -176,6 +178,7 @@ def read_job(
         children = _read_related_jobs(job_id, own_column="parent_id", relative_column="child_id")
     is_in_line = any(reason.code == "line" for reason in reasons)
     calls = read_ended_calls(attempts)
+    limits = blocking_limits(job, context)
     return JobDetail(
         job=job,
         reasons=reasons,
@@ -190,7 +193,8 @@ def read_job(
         parents=parents,
         children=children,
         saved=read_saved_steps(job, clock=clock) if job.has_saved else SavedSteps(),
-        limits=blocking_limits(job, context),
+        limits=limits,
+        keepers=tuple(filter(None, (context.blockers.describe_keepers(key) for key in limits))),
         parts=read_parts_progress(job_id) if job.has_parents and job.has_saved else None,
     )
 

@@ -71,6 +71,7 @@ from backwave_django.monitor.waits import describe_wait
 from backwave_django.store import default_store
 from backwave_django.store.backends import backend_for_alias
 from backwave_django.store.claim.reservations import read_reservations
+from backwave_django.store.dismissals import get_dismissal
 from backwave_django.store.maintenance.pending_timeouts import has_open_transaction
 from backwave_django.store.opening import connection
 from backwave_django.store.tenant_jobs import other_tenants_job_ids
@@ -159,6 +160,7 @@ def iter_job_state_reasons(
     state = JobState(job.state)
     if state in TERMINAL_JOB_STATES:
         yield from _explain_ended(job, clock)
+        yield from _explain_dismissal(job, clock)
         if state in REQUEUEABLE_STATES:
             yield from explain_closed_owner(job)
         return
@@ -181,6 +183,19 @@ def iter_job_state_reasons(
         yield from _explain_fair_share_wait(job, clock)
         yield from _explain_smaller_call(job)
     yield from _explain_lost_processes(job, clock)
+
+
+def _explain_dismissal(job: Job, clock: datetime) -> Iterator[Reason]:
+    if job.get_deferred_fields().issuperset(RECENT_JOB_COLUMNS):
+        return  # The job was read for a data migration, in which these columns may not exist yet.
+    if (dismissal := get_dismissal(job)) is None:
+        return
+    if dismissal.corrected_as is None:
+        text = _("The job was dismissed %(time)s, so requeues skip it.")
+    else:
+        text = _("The job was corrected %(time)s, and job %(job)s has taken its place.")
+    text %= {"time": format_instant(dismissal.at, now=clock), "job": dismissal.corrected_as}
+    yield Reason("dismissed", text, blocks=False)
 
 
 def _explain_saved_position(job: Job, clock: datetime) -> Iterator[Reason]:
@@ -251,7 +266,7 @@ def _keys_needed(job: Job) -> tuple[str, ...]:
 def _describe_end_by_closing(job: Job, closing: Closing, clock: datetime) -> str:
     text = _("The job was cancelled because its owner, %(owner)s, was closed %(time)s.")
     text %= {"owner": job.owner, "time": format_instant(closing.at, now=clock)}
-    return text if count_starts(job) else f"{text} {_('Its function never ran.')}"
+    return text if count_starts(job) else text + " " + _("Its function never ran.")
 
 
 def _describe_end(job: Job, closing: Closing | None, clock: datetime) -> str:

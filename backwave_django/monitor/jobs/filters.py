@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 from django.db.models import Exists, OuterRef, Q, QuerySet, Subquery
 from django.db.models.lookups import In, IsNull
 from django.utils.functional import Promise
-from django.utils.translation import gettext_lazy
+from django.utils.translation import gettext_lazy, pgettext_lazy
 
 from backwave_django.conf import get_config
 from backwave_django.core.errors import InvalidOption
@@ -29,6 +29,7 @@ from backwave_django.monitor.jobs.lines import stopped_by_condition
 from backwave_django.monitor.jobs.unique_keys import unique_key_condition
 from backwave_django.monitor.limits import has_limit_key_condition
 from backwave_django.monitor.owners import resolve_owner
+from backwave_django.store.dismissals import DISMISSED_PREFIX, IS_DISMISSED
 from backwave_django.store.reads.job_order import MAY_HAVE_FAILURE
 from backwave_django.store.reads.querysets import tag_value
 from backwave_django.store.sql.time_limits import StatementTimeout
@@ -39,6 +40,7 @@ SINCE: Final = "since"
 UNTIL: Final = "until"
 SEARCH: Final = "search"
 MESSAGE: Final = "message"
+DISMISSED: Final = "dismissed"
 _MAX_PID_DIGITS: Final = 10
 
 
@@ -75,6 +77,24 @@ def _ran_on_pump_condition(text: str) -> Q:
 def _part_of_condition(text: str) -> Q:
     edges = Dependency.objects.filter(child_id=parse_id(text, option="part_of"), kind="gather")
     return Q(pk__in=edges.values("parent_id"))
+
+
+def _dismissed_condition(text: str) -> Q:
+    conditions = {"yes": IS_DISMISSED, "no": ~IS_DISMISSED, "any": Q()}
+    if text not in conditions:
+        raise InvalidOption(DISMISSED, text, f"must be one of {', '.join(conditions)}")
+    return conditions[text]
+
+
+def _normalize_yes_or_no(text: str) -> str:
+    return {"true": "yes", "1": "yes", "false": "no", "0": "no"}.get(text.lower(), text.lower())
+
+
+def fingerprint_condition(fingerprint: str, *, with_dismissed: bool = False) -> Q:
+    """Match the jobs of a failure, which its dismissed jobs have left."""
+    if with_dismissed:
+        return MAY_HAVE_FAILURE & Q(fingerprint__in=[fingerprint, DISMISSED_PREFIX + fingerprint])
+    return MAY_HAVE_FAILURE & Q(fingerprint=fingerprint)
 
 
 def has_rows_condition(rows: QuerySet[Any]) -> Q:
@@ -244,7 +264,7 @@ FILTERS: Final = {
     ),
     "call": JobFilter(
         "A call of a batch that they have shared, as the ID of its first job and that job's run.",
-        label=gettext_lazy("Call"),
+        label=pgettext_lazy("one run of a batch function", "Call"),
         condition=call_condition,
         is_indexed=True,
     ),
@@ -255,11 +275,20 @@ FILTERS: Final = {
         is_free_text=True,
     ),
     "fingerprint": JobFilter(
-        "The fingerprint of the last failure, as printed by backwave_failures.",
+        "The fingerprint of the last failure, as printed by backwave_failures. It matches "
+        "dismissed jobs only with --dismissed yes or any.",
         label=gettext_lazy("Fingerprint"),
-        condition=lambda text: MAY_HAVE_FAILURE & Q(fingerprint=text),
+        condition=fingerprint_condition,
         normalize=str.lower,
         is_indexed=True,
+    ),
+    DISMISSED: JobFilter(
+        "Whether an operator has dismissed or corrected the jobs: yes, no or any.",
+        label=gettext_lazy("Dismissed"),
+        example="yes",
+        condition=_dismissed_condition,
+        normalize=_normalize_yes_or_no,
+        is_personal=False,
     ),
     "stopped_by": JobFilter(
         "A failure, as TYPE:FINGERPRINT. Selects the jobs that this failure has dead-lettered, and "

@@ -44,6 +44,7 @@ from backwave_django.monitor.messages import (
     normalize_error_message,
     secret_payload_expression,
 )
+from backwave_django.store.dismissals import IS_DISMISSED
 from backwave_django.store.reads.job_order import START_ORDER_COLUMNS
 from backwave_django.store.reads.pagination import (
     Segment,
@@ -133,6 +134,7 @@ class JobCountKey(NamedTuple):
     has_at_most_once: bool = False
     has_workflow: bool = False
     has_owner: bool = False
+    is_dismissed: bool = False
 
 
 #: The properties of jobs by their IDs, in the order in which an action takes them.
@@ -152,6 +154,7 @@ def _build_count_annotations(*, messages: bool) -> dict[str, Any]:
         "has_at_most_once": F("at_most_once"),
         "has_workflow": Q(workflow__isnull=False),
         "has_owner": Q(owner__isnull=False),
+        "is_dismissed": IS_DISMISSED,
     }
 
 

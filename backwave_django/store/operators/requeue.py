@@ -14,7 +14,14 @@ from uuid import UUID
 
 from msgspec import Struct, field
 
-from backwave_django.core.actions import KEY_SUCCEEDED, OUTDATED, ActionAnswer, ActionResult, Actor
+from backwave_django.core.actions import (
+    DISMISSED,
+    KEY_SUCCEEDED,
+    OUTDATED,
+    ActionAnswer,
+    ActionResult,
+    Actor,
+)
 from backwave_django.core.lifecycle.checkpoints import requeue_start_audit_fields
 from backwave_django.core.lifecycle.dependencies import (
     due_at_after_parents_end,
@@ -34,6 +41,7 @@ from backwave_django.core.lifecycle.workflows import (
 )
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.store.claim.freed_slots import free_slots_of_requeued_jobs
+from backwave_django.store.dismissals import CLEAR_DISMISSAL_SQL, read_dismissals
 from backwave_django.store.enqueue.dependencies import read_job_states, set_edges_settled
 from backwave_django.store.enqueue.lines import move_to_end_of_line
 from backwave_django.store.hints import announce_due_jobs
@@ -72,14 +80,14 @@ _SELECT_DECLARED_PARENT_EDGES: Final = Statement(
 )
 _SELECT_KEY_HOLDER: Final = Statement("SELECT id FROM {job} WHERE unique_live = %(key)s", IdRow)
 _REQUEUE_JOB: Final = Statement(
-    """
-UPDATE {job}{index:PRIMARY}
+    f"""
+UPDATE {{job}}{{index:PRIMARY}}
 SET state = %(state)s, spent = 0, lost = 0, crashed = 0, interrupted = NULL, blamed = NULL,
   due_at = %(due)s, deadline = NULL, cause = NULL, terminal_at = NULL, unroutable_since = NULL,
   output = NULL, progress = NULL, pending_parents = %(pending)s, unique_live = unique_key,
-  shelf = NULL
+  shelf = NULL, {CLEAR_DISMISSAL_SQL}
 WHERE id = %(job)s
-"""
+"""  # noqa: S608 - constants
 )
 # A requeued job gathers again by itself, and may have other waits that end first.
 _SETTLE_GATHER_DEPENDENCIES: Final = Statement(
@@ -104,6 +112,8 @@ class Requeuer(Struct):
     may_repeat: Collection[UUID] | None = None
     #: The jobs that must leave their key to a job with newer arguments.
     outdated: Collection[UUID] = ()
+    #: The jobs that stay as they are, because an operator has dismissed them.
+    dismissed: Collection[UUID] = ()
     #: The jobs whose workflows were cancelled or restarted.
     seals: Mapping[UUID, WorkflowSeal] = field(default_factory=dict)
     #: Writes that cannot conflict. They are sent in one batch.
@@ -119,6 +129,8 @@ class Requeuer(Struct):
         state = self.states[job_id]
         if state not in REQUEUEABLE_STATES:
             return refusal_for_state(state, "requeued")
+        if job_id in self.dismissed:
+            return ActionResult.REFUSED, DISMISSED
         if seal := self.seals.get(job_id):
             return ActionResult.REFUSED, seal.requeue_refusal
         failed = {
@@ -257,6 +269,7 @@ def requeue(
     from_step: str | None = None,
     may_repeat: Collection[UUID] | None = None,
     outdated: Collection[UUID] = (),
+    include_dismissed: bool = False,
     lifts_seals: bool = False,
     actor: Actor,
     now: datetime,
@@ -267,6 +280,8 @@ def requeue(
         requeuer = Requeuer(session, now, jobs, edges, {job.id: job.state for job in jobs.values()})
         requeuer.may_repeat = may_repeat
         requeuer.outdated = outdated
+        if not include_dismissed:
+            requeuer.dismissed = read_dismissals(session, jobs.keys() & job_ids)
         if lifts_seals:
             seals = read_seals_by_job(session, job_ids).values()
             lift_seals(session, {seal.workflow_id for seal in seals})

@@ -25,7 +25,12 @@ from backwave_django.core.lifecycle.checkpoints import (
     event_key,
     is_piece_of_arguments,
 )
-from backwave_django.core.lifecycle.job import NEWEST_WINS_POLICIES, EnqueueResult, IfDuplicate
+from backwave_django.core.lifecycle.job import (
+    NEWEST_WINS_POLICIES,
+    EnqueueResult,
+    IfDuplicate,
+    NewJob,
+)
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState, describe_state
 from backwave_django.core.strings import dict_or_empty
 from backwave_django.jobs.tags import RERUN_OF_TAG
@@ -196,26 +201,41 @@ def _enqueue_copy(
     workflow = original.workflow and new_id()
     (copy,) = build_job_copies(session, ids, workflow=workflow, now=now)
     tags = dict_or_empty(json.loads(copy.tags)) | {RERUN_OF_TAG: str(job.id)}
-    # A rerun must neither be blocked by the job that it repeats, nor cancel or overwrite a newer
-    # job. So it is enqueued under a policy that does neither, and gets its own back afterwards.
-    policy = IfDuplicate.WAIT if job.if_duplicate == IfDuplicate.WAIT else IfDuplicate.ALLOW
-    (result,) = enqueue(session, [replace(copy, tags=json.dumps(tags), if_duplicate=policy)])
+    keeps_policy = job.if_duplicate in {IfDuplicate.WAIT, *NEWEST_WINS_POLICIES}
+    policy = job.if_duplicate if keeps_policy else None
+    result = enqueue_without_replacing(session, replace(copy, tags=json.dumps(tags)), policy=policy)
     if not result.created:
         return result
-    if job.if_duplicate in NEWEST_WINS_POLICIES:
-        session.executor.execute(_SET_POLICY, {"job": copy.id, "policy": job.if_duplicate})
     if original.workflow and workflow:
         copy_workflow_row(session, original.workflow, ids, to=workflow)
     session.executor.execute(_COPY_GATHER_DEPENDENCIES, {"copy": copy.id, "job": job.id})
-    kept = _select_kept_checkpoints(read_checkpoints(session, job_id=job.id), from_step)
-    session.executor.execute_many(
-        _COPY_CHECKPOINT, [{"job": copy.id, "id": row.id} for row in kept]
-    )
+    copy_checkpoints(session, job.id, to=copy.id, from_step=from_step)
     if from_step is not None:
         # The copy continues the old job's ``run`` counter, because a replay compares the runs that
         # have saved its steps. That also keeps a debounce from overwriting the copy's arguments.
         session.executor.execute(_SET_RUN, {"job": copy.id, "run": original.run})
     return result
+
+
+def enqueue_without_replacing(
+    session: Session, copy: NewJob, *, policy: str | None
+) -> EnqueueResult:
+    """Enqueue a job that repeats an ended one, and store it with the ``if_duplicate`` ``policy``.
+
+    It must neither be blocked by the job that it repeats, nor cancel or overwrite a newer job. So
+    it is enqueued under a policy that does neither, and gets its own afterwards.
+    """
+    harmless = IfDuplicate.WAIT if policy == IfDuplicate.WAIT else IfDuplicate.ALLOW
+    (result,) = enqueue(session, [replace(copy, if_duplicate=harmless, debounce=None)])
+    if result.created and policy not in {None, harmless}:
+        session.executor.execute(_SET_POLICY, {"job": copy.id, "policy": policy})
+    return result
+
+
+def copy_checkpoints(session: Session, job_id: UUID, *, to: UUID, from_step: str | None) -> None:
+    """Give a new job the checkpoints that it needs to start at ``from_step``, or afresh."""
+    kept = _select_kept_checkpoints(read_checkpoints(session, job_id=job_id), from_step)
+    session.executor.execute_many(_COPY_CHECKPOINT, [{"job": to, "id": row.id} for row in kept])
 
 
 def _select_kept_checkpoints(

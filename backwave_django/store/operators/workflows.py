@@ -180,10 +180,15 @@ def _insert_workflow_row(
 
 @retry_after_deadlock
 def cancel_workflow(
-    session: Session, workflow_id: UUID, *, actor: Actor, now: datetime
+    session: Session, workflow_id: UUID, *, stops_parts: bool = False, actor: Actor, now: datetime
 ) -> WorkflowAnswer:
-    """Cancel the unfinished jobs of a workflow; see ``Store.cancel_workflow``."""
-    return _WorkflowAction(session, workflow_id, actor, now).run("cancel", _cancel_unfinished_jobs)
+    """Cancel the unfinished jobs of a workflow; see ``Store.cancel_workflow``.
+
+    With ``stops_parts``, the caller goes on to cancel unfinished parts, so the action is ``done``
+    even if none of the workflow's own jobs is left to cancel.
+    """
+    cancel = partial(_cancel_unfinished_jobs, stops_parts=stops_parts)
+    return _WorkflowAction(session, workflow_id, actor, now).run("cancel", cancel)
 
 
 @retry_after_deadlock
@@ -328,7 +333,7 @@ def _state_counts_for_audit(members: Mapping[UUID, StateAndCause]) -> dict[str, 
     return {str(state): count for state, count in counts.items()}
 
 
-def _cancel_unfinished_jobs(action: _WorkflowAction) -> WorkflowAnswer:
+def _cancel_unfinished_jobs(action: _WorkflowAction, *, stops_parts: bool) -> WorkflowAnswer:
     """Cancel the waiting members, ask the running ones to stop, and seal the workflow."""
     session = action.session
     members = action.read_job_states()
@@ -353,6 +358,8 @@ def _cancel_unfinished_jobs(action: _WorkflowAction) -> WorkflowAnswer:
     # Even with nothing left to cancel, the seal keeps failed jobs from being requeued.
     needs_seal = retryable and read_seal(session, action.workflow_id) is None
     if not (cancelled or requested or needs_seal):
+        if stops_parts:
+            return action.build_result(ActionResult.DONE)
         return action.build_result(ActionResult.REFUSED, NOTHING_TO_CANCEL)
     seal_cancelled(session, [action.workflow_id], now=now)
     result = ActionResult.REQUESTED if requested and not cancelled else ActionResult.DONE

@@ -39,6 +39,7 @@ class _EndedJobRow(NamedTuple):
     exemption: Exemption | None
     if_duplicate: str | None
     queue: str
+    is_dismissed: bool
 
     def is_left_to_retention(self, retention: Retention, *, now: datetime) -> bool:
         """Return whether this is a marked job whose unique key keeps its work from being repeated.
@@ -57,13 +58,16 @@ class _EndedJobRow(NamedTuple):
 
     @property
     def is_failed_marked_job(self) -> bool:
-        """Whether this is work that had to be done, and has not been."""
-        return self.exemption is Exemption.MARKED and self.state in FAILED_STATES
+        """Whether this is work that had to be done, and has been neither done nor dismissed."""
+        has_failed = self.state in FAILED_STATES and not self.is_dismissed
+        return self.exemption is Exemption.MARKED and has_failed
 
 
+_COLUMNS_SQL: Final = """SELECT j.id, j.terminal_at, j.state, j.exemption, j.if_duplicate, j.queue,
+  (j.dismissed_ending = j.terminal_at) IS TRUE AS is_dismissed"""
 SELECT_ENDED_JOBS: Final = Statement(
-    """
-SELECT j.id, j.terminal_at, j.state, j.exemption, j.if_duplicate, j.queue
+    _COLUMNS_SQL
+    + """
 FROM {job} j{index:backwave_job_owner} {in_index_order}
 WHERE j.owner = %(owner)s AND j.terminal_at >= %(at)s AND (j.terminal_at > %(at)s OR j.id > %(id)s)
 ORDER BY j.terminal_at, j.id LIMIT %(limit)s
@@ -71,8 +75,7 @@ ORDER BY j.terminal_at, j.id LIMIT %(limit)s
     _EndedJobRow,
 )
 _SELECT_JOBS_BY_ID: Final = Statement(
-    "SELECT j.id, j.terminal_at, j.state, j.exemption, j.if_duplicate, j.queue"
-    " FROM {job} j{index:PRIMARY} WHERE j.id {any:jobs}",
+    _COLUMNS_SQL + " FROM {job} j{index:PRIMARY} WHERE j.id {any:jobs}",
     _EndedJobRow,
 )
 # ``job_owner`` is the owner to erase, while ``owner`` says whose code has stored the schedule. One

@@ -35,6 +35,10 @@ MISTAKE = {"reason": "x" * 5_000}
 def step(): ...
 
 
+@backwave.job("every.export", schedulable=True)
+def export(to: str): ...
+
+
 @backwave.job("every.approval")
 def approval():
     return backwave.current().wait_for("approval", timeout="1 day")
@@ -46,6 +50,11 @@ def tomorrow():
 
 def job(state):
     return JobFactory.create(state=state, wire_name=TYPE, payload='{"args":[],"kwargs":{}}').pk
+
+
+def failed_export():
+    payload = '{"args":["nowhere"],"kwargs":{}}'
+    return JobFactory.create(state="dead_lettered", wire_name="every.export", payload=payload).pk
 
 
 def waiting_job():
@@ -77,6 +86,8 @@ SCENES = {
     "job-send_event": lambda: (waiting_job(), {"value": "true"}),
     "job-end_wait": lambda: (waiting_job(), {}),
     "job-requeue": lambda: (job("dead_lettered"), {}),
+    "job-dismiss": lambda: (job("dead_lettered"), {}),
+    "job-correct": lambda: (failed_export(), {"argument-to": "ada@example.com"}),
     "job-rerun": lambda: (job("succeeded"), {}),
     "job-move": lambda: (job("scheduled"), {"priority": "5"}),
     "job-delete": lambda: (job("succeeded"), {}),

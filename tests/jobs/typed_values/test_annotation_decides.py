@@ -267,7 +267,7 @@ def find_user(value):
 )
 def test_error_in_a_function_of_the_project_is_a_message(deploy, admin_client, option):
     deploy(FAILING, JOB % (option, "int"))
-    problem = "the function find_user raised User.DoesNotExist"
+    problem = "= function find_user raised User.DoesNotExist"
     with pytest.raises(CommandError, match=problem):
         enqueue("[404]")
     form = open_run_form(admin_client).send_mistake(**{"argument-value": "404"})

@@ -34,6 +34,16 @@ from keeper.jobs import echo, end
 chain(end.s("gave_up"), echo.s(1)).enqueue(name="failing")
 chain(echo.s(2), echo.s(3)).enqueue(name="resumed")
 """
+#: Reads the failures and the alerts as a web process does, and requeues the job in its argument.
+LOOK_AND_REQUEUE = """
+import django, sys
+django.setup()
+import backwave_django as backwave
+from backwave_django import monitor
+overview = monitor.read_overview(clock=monitor.database_clock())
+job = backwave.JobHandle(sys.argv[1])
+print(len(overview.failures), job.history().attempts[0].kind, job.requeue(actor="sam").result)
+"""
 JOBS = """
 import backwave_django as backwave
 from keeper.settings import *
@@ -139,6 +149,28 @@ def test_old_pump_works_during_and_after_the_migrations(without_tables, runner):
     assert (pump.wait(), "halted" in pump.log) == (0, False)
     assert not Job.objects.exclude(spent=0).exists()
     assert Outcome.objects.filter(kind="succeeded").count() == Outcome.objects.count() == total
+
+
+def test_job_that_the_previous_release_requeues_is_back_if_it_fails_again(runner):
+    def start(*arguments):
+        path = os.pathsep.join(map(str, (unpack(PREVIOUS_RELEASE), HERE / "project")))
+        return runner.start(sys.executable, "-P", *arguments, environ={"PYTHONPATH": path})
+
+    def list_failures():
+        return monitor.read_failure_groups(now=monitor.database_clock())
+
+    pump = start("-m", "django", "runpumps")
+    assert start("-c", START_WORKFLOWS).wait() == 0
+    runner.until(list_failures)
+    (job,) = backwave.find_jobs(state="dead_lettered")
+    job.dismiss(actor="maria")
+    assert list_failures() == []
+    old = start("-c", LOOK_AND_REQUEUE, str(job.id))
+    assert (old.wait(), old.log.split()[-3:]) == (0, ["0", "gave_up", "done"])
+    runner.until(lambda: job.refresh().record.run == 2 and job.is_finished)
+    assert (len(list_failures()), backwave.find_jobs(dismissed=True)) == (1, [])
+    pump.terminate()
+    assert (pump.wait(), "halted" in pump.log) == (0, False)
 
 
 def test_health_check_reports_an_old_pump_beside_a_longer_retention(runner):

@@ -6,7 +6,7 @@ from uuid import UUID
 import pytest
 from django.http import HttpResponse
 
-from backwave_django import JobContext
+from backwave_django import JobContext, QueueHandle
 from backwave_django.testing import Harness
 from tests.support.browser import launch_browser
 from tests.support.pumps.running import RunningNode
@@ -82,6 +82,24 @@ def test_visitor_has_at_most_two_replies_waiting_for_approval(admin_client):
         form = {"customer": "Ada", "product": "cup"}
         pages = [admin_client.post("/reply/", form).url for _ in range(3)]
         assert read("needs_review") == [True, True, False]
-        assert read("waits_for_others") == [False, False, True]
+        assert read("wait")[:2] == ["", ""]
+        assert "Decide one of them first." in read("wait")[2]
+        listed = admin_client.get(pages[2]).text
+        assert [f'href="{page}">Ada, cup' in listed for page in pages] == [True, True, False]
         admin_client.post(f"{pages[0]}review", {"approve": ""})
         assert read("needs_review") == [False, True, True]
+
+
+def test_limit_of_the_queue_is_not_blamed_on_the_visitor(admin_client):
+    with Harness():
+        QueueHandle("default").set_limit(0, actor="maria")
+        page = admin_client.post("/reply/", {"customer": "Ada", "product": "cup"}).url
+        assert "Decide" not in (wait := admin_client.get(f"{page}progress").json()["wait"])
+        assert wait
+
+
+def test_form_that_is_sent_twice_makes_one_reply(admin_client):
+    token = admin_client.get("/reply/").context["form"]["token"].value()
+    form = {"customer": "Ada", "product": "cup", "token": token}
+    first, second = (admin_client.post("/reply/", form).url for _ in range(2))
+    assert first == second != admin_client.post("/reply/", form | {"product": "pot"}).url

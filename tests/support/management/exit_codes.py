@@ -45,7 +45,9 @@ def outdated_manifest(request):
 #: For each command and exit code, a function that sets up its cause and returns the arguments.
 PROVOCATIONS = {
     ("backwave_cancel", 1): succeeded_job,
+    ("backwave_correct", 1): lambda request: [*running_job(request), "--args", '{"id": 1}'],
     ("backwave_delete", 1): running_job,
+    ("backwave_dismiss", 1): running_job,
     ("backwave_doctor", 0): nothing,
     ("backwave_doctor", 1): unserved_job,
     ("backwave_manifest", 1): outdated_manifest,

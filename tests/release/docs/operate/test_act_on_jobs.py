@@ -101,3 +101,26 @@ def test_rerun_from_a_step_does_not_charge_again(project, harness):
     job.rerun(from_step="render", actor="ada")
     harness.run_until_idle()
     assert calls == ["charge", "render", "render"]
+
+
+def test_corrected_export_goes_only_to_the_right_address(project, harness):
+    sent = []
+
+    @backwave.job("reports.send")
+    def send(year: int, to: str) -> None:
+        if "@" not in to:
+            raise backwave.GiveUp("not an address")
+        sent.append((year, to))
+
+    job = send.enqueue(2026, "ada.example.com").wait(5)
+    assert "Corrected" in manage(GUIDE.command("backwave_correct"), replace={"JOB_ID": job.id})
+    assert job.requeue(actor="ada").result == "refused"
+    harness.run_until_idle()
+    assert sent == [(2026, "ada@example.com")]
+
+
+def test_dismissed_mail_is_not_requeued(failed_mail):
+    assert manage(GUIDE.command("backwave_dismiss")) == "Dismissed 2 jobs.\n"
+    with pytest.raises(CommandError, match="2 of 2 jobs were not changed"):
+        manage(GUIDE.command("server is back"))
+    assert manage(GUIDE.command("server is back"), "--include-dismissed") == "Requeued 2 jobs.\n"

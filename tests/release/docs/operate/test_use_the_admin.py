@@ -1,5 +1,9 @@
 import re
+import shutil
+import subprocess
+from importlib.resources import files
 
+import pytest
 from django.contrib import admin
 from django.template import engines
 from django.urls import reverse
@@ -53,7 +57,7 @@ def test_support_reads_and_requeues_failed_jobs(project, failed_mail, client, dj
     user.groups.add(support)
     client.force_login(user)
     others = {name for name in user.get_all_permissions() if not name.startswith("backwave.view_")}
-    assert others == {"backwave.requeue_job"}
+    assert others == {"backwave.requeue_job", "backwave.dismiss_job"}
     failures = client.get(reverse("admin:backwave_failuregroup_changelist"))
     assert "SMTPServerDisconnected" in failures.text
     job = failed_mail[0]
@@ -63,3 +67,29 @@ def test_support_reads_and_requeues_failed_jobs(project, failed_mail, client, dj
     (requeue_url,) = set(re.findall(r'"(/[^"]*/requeue/[^"]*)"', page))
     confirm_action(client, requeue_url)
     assert job.refresh().state == "scheduled"
+
+
+@pytest.mark.skipif(not shutil.which("msginit"), reason="needs GNU gettext")
+def test_project_translates_a_page(failed_mail, admin_client, settings, tmp_path):
+    template = files("backwave_django") / "locale/backwave.pot"
+    script = GUIDE.block("msginit", "sh").replace("PATH/TO/backwave.pot", str(template))
+    *create, compile_catalogue = script.splitlines()
+    subprocess.run(["/bin/sh", "-ec", "\n".join(create)], cwd=tmp_path, check=True)
+    catalogue = tmp_path / "backwave_locale/de/LC_MESSAGES/django.po"
+    text = catalogue.read_text(encoding="utf-8")
+    text = text.replace('"Dismiss jobs"\nmsgstr ""', '"Dismiss jobs"\nmsgstr "Aufträge schließen"')
+    text = text.replace(
+        '"%(count)s jobs"\nmsgstr[0] ""\nmsgstr[1] ""',
+        '"%(count)s jobs"\nmsgstr[0] "%(count)s Auftrag"\nmsgstr[1] "%(count)s Aufträge"',
+    )
+    catalogue.write_text(text, encoding="utf-8")
+    subprocess.run(["/bin/sh", "-ec", compile_catalogue], cwd=tmp_path, check=True)
+    settings.LOCALE_PATHS = [tmp_path / "backwave_locale"]
+    settings.LANGUAGE_CODE = "de"
+    failures = reverse("admin:backwave_failuregroup_changelist")
+    page = admin_client.get(failures).text
+    assert "Aufträge schließen…" in page
+    assert "2 Aufträge<" in page
+    assert "First seen" in page
+    failed_mail[0].dismiss(actor="ada")
+    assert "1 Auftrag<" in admin_client.get(failures).text
