@@ -86,16 +86,27 @@ def test_every_command_and_file_of_the_tutorial_works(tmp_path: Path, target: st
     assert installed.read_text(encoding="utf-8").startswith("# Cheat sheet")
 
 
-FAKE_CARRIER = "from unittest.mock import Mock\ncarrier = Mock()\n"
+APPOINTMENTS = """
+from django.db import models
+
+class Appointment(models.Model):
+    starts_at = models.DateTimeField(db_index=True)
+"""
+#: The test does not wait a minute for the schedule's next look.
+BOOK = """
+from django.utils import timezone
+from backwave_django import operations
+Appointment.objects.create(starts_at=timezone.now() + timezone.timedelta(hours=2))
+operations.trigger_schedule('orders.remind', actor='ada')
+"""
 
 
 @pytest.mark.smoke
 def test_steps_of_the_readme_give_no_warning_and_keep_info_lines(tmp_path: Path) -> None:
     readme = (ROOT / "README.md").read_text(encoding="utf-8")
-    use, batches, owners, vendors, settings = re.findall(r"```python\n(.*?)```", readme, re.S)
+    use, settings, reminder = re.findall(r"```python\n(.*?)```", readme, re.S)
     jobs = use.partition("with transaction")[0]
-    more_jobs = batches.partition("index.enqueue")[0] + owners.partition("backwave.operations")[0]
-    more_jobs += vendors + FAKE_CARRIER
+    more_jobs = f"from orders.models import Appointment\n{reminder}"
     assert use in (ROOT / "docs" / "index.md").read_text(encoding="utf-8")
     apps = '*INSTALLED_APPS, "orders"'
     environ = {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
@@ -107,14 +118,15 @@ def test_steps_of_the_readme_give_no_warning_and_keep_info_lines(tmp_path: Path)
     (tmp_path / "orders" / "jobs.py").write_text(
         "import logging\n" + jobs.replace("...", body) + more_jobs, encoding="utf-8"
     )
+    (tmp_path / "orders" / "models.py").write_text(APPOINTMENTS, encoding="utf-8")
     *setup, worker = re.findall(r"(?m)^python manage.py (.*)", readme)
-    setup.append('backwave_enqueue orders.ship --args "[7]"')
+    setup = ["makemigrations", *setup, f'shell -c "{BOOK}"']
     steps = (*setup, f"{worker} --drain", "check --deploy --tag backwave")
     said = run(" && ".join(f"python manage.py {e}" for e in steps), place=tmp_path, environ=environ)
     assert "warning" not in said.lower()
     assert "sent 7" not in said
     with closing(sqlite3.connect(tmp_path / "db.sqlite3")) as database:
-        kinds = [kind for (kind,) in database.execute("SELECT kind FROM backwave_outcome")]
-        ((log,),) = database.execute("SELECT log FROM backwave_outcome WHERE log <> ''")
-    assert kinds == ["succeeded", "succeeded"]
+        jobs = database.execute("SELECT wire_name, state FROM backwave_job").fetchall()
+        ((log,),) = database.execute("SELECT log FROM backwave_outcome WHERE log LIKE '%sent%'")
+    assert {("orders.send_receipt", "succeeded"), ("orders.remind", "succeeded")} <= set(jobs)
     assert log.endswith("INFO orders.jobs: sent 7")
