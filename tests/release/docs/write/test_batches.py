@@ -38,8 +38,9 @@ def jobs(project, transactional_db):
     project.module("catalog.models", Product=Product)
     with connection.schema_editor() as editor:
         editor.create_model(Product)
-    for function in ("count_views", "notify", "index"):
-        project.run(GUIDE.block(f"def {function}"))
+    project.run(GUIDE.block("def count_views"))
+    project.run(GUIDE.block("def notify"))
+    project.run(GUIDE.block("def index"))
     yield project.run(GUIDE.block("def broadcast"))
     with connection.schema_editor() as editor:
         editor.delete_model(Product)

@@ -28,7 +28,8 @@ TEMPLATES = [
     }
 ]
 # Two jobs return only the rows of their last attempt, to show where it resumed.
-SILENCED_SYSTEM_CHECKS = ["backwave.E120"]
+# A schedule follows Django's users, whose dates have no index.
+SILENCED_SYSTEM_CHECKS = ["backwave.E120", "backwave.W084"]
 BACKWAVE = {"UNROUTABLE_GRACE": 0, "GROUPS": {"default": {"QUEUES": ["default", "mail"]}}}
 #: Whether the project is that of 341cac7 or a later release.
 HAS_FEATURES = os.environ.get("RELEASE") not in {None, "956c0f3", "ffc2410"}
@@ -44,6 +45,8 @@ HAS_FAILING_GATHERS = HAS_MAX_AGE and os.environ["RELEASE"] != "1.4.0"
 HAS_OWNERS = HAS_FAILING_GATHERS and not os.environ["RELEASE"].startswith(("1.", "2.0."))
 #: Whether the project is that of 2.2 or a later release.
 HAS_BATCHES = HAS_OWNERS and not os.environ["RELEASE"].startswith("2.1.")
+#: Whether the project is that of 2.3 or a later release.
+HAS_ROW_SCHEDULES = HAS_BATCHES and not os.environ["RELEASE"].startswith("2.2.")
 if os.environ.get("CELERY"):
     CELERY_BROKER_URL = CELERY_RESULT_BACKEND = "backwave://"
     CELERY_BROKER_TRANSPORT_OPTIONS = {"pool": "threads"}

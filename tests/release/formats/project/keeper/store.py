@@ -68,7 +68,10 @@ def main():
         handles |= import_module("keeper.parts").begin() if settings.HAS_FAILING_GATHERS else {}
         handles |= import_module("keeper.stopped").begin() if settings.HAS_OWNERS else {}
         handles |= import_module("keeper.batches").begin() if settings.HAS_BATCHES else {}
+        handles |= import_module("keeper.rows").begin() if settings.HAS_ROW_SCHEDULES else {}
         run_pumps()
+        if settings.HAS_ROW_SCHEDULES:
+            import_module("keeper.rows").dismiss(handles)
         handles |= import_module("keeper.stopped").stop() if settings.HAS_OWNERS else {}
     run_pumps()
     handles["leased"] = jobs.killed.enqueue()

@@ -18,3 +18,5 @@ if settings.HAS_OWNERS:
     import_module("keeper.stopped")
 if settings.HAS_BATCHES:
     import_module("keeper.batches")
+if settings.HAS_ROW_SCHEDULES:
+    import_module("keeper.rows")

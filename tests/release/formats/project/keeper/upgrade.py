@@ -141,13 +141,14 @@ def check_unfinished_jobs_end(handles, data):
     parts = settings.HAS_FAILING_GATHERS and import_module("keeper.parts")
     stopped = settings.HAS_OWNERS and import_module("keeper.stopped")
     batches = settings.HAS_BATCHES and import_module("keeper.batches")
+    rows = settings.HAS_ROW_SCHEDULES and import_module("keeper.rows")
     with Harness(now=datetime.fromisoformat(data["at"])) as harness:
         if features:
             features.send_events(handles)
         if stopped:
             stopped.check_at_first(harness, handles)
-        if batches:
-            batches.check_at_first(handles)
+        for program in filter(None, (batches, rows)):
+            program.check_at_first(handles)
         harness.advance(days=2)
         if stopped:
             stopped.check_after_two_days(harness, handles)
@@ -155,7 +156,8 @@ def check_unfinished_jobs_end(handles, data):
         call_command("backwave_resume", "mail")
         harness.run_until_idle()
         outputs = {name: handle.refresh().output for name, handle in handles.items()}
-        for program in filter(None, (features, steps, typed, outage, parts, stopped, batches)):
+        programs = (features, steps, typed, outage, parts, stopped, batches, rows)
+        for program in filter(None, programs):
             program.check_results(outputs)
     assert [outputs[name] for name in ("delayed", "awaiting", "paused")] == [VALUE] * 3
     assert outputs["retrying"] == 2
