@@ -28,6 +28,8 @@ class _Call(Struct):
     #: What the function has reported about its items, and its log, even after a timeout.
     report: e.CallReport | None = None
     log: str | None = None
+    #: The items that were done at the last look. It stands in if the function never ends.
+    interim_report: e.CallReport | None = None
     #: Decided only once, because a failed report is repeated.
     outcomes: list[Outcome] | None = None
     #: The leases that a heartbeat has reported as lost.
@@ -87,13 +89,18 @@ class HeldCalls:
             call.report = event.items
             call.log = event.log
 
+    def record_interim_report(self, lease_id: UUID, report: e.CallReport) -> None:
+        """Note the items that a function has done so far."""
+        if call := self._calls.get(lease_id):
+            call.interim_report = report
+
     def list_ended(self, outcomes: Iterable[Outcome]) -> tuple[EndedCall, ...]:
         """Return the calls that have run, and whose leaders have these unexpanded outcomes."""
         return tuple(
             EndedCall(call.leader, outcome, tuple(self.expand(outcome)))
             for outcome in outcomes
             if (call := self._calls.get(outcome.lease_id))
-            and (call.event is not None or outcome.kind is OutcomeKind.TIMED_OUT)
+            and (call.event or call.interim_report or outcome.kind is OutcomeKind.TIMED_OUT)
         )
 
     def with_followers(self, lease_ids: Iterable[UUID]) -> tuple[UUID, ...]:
@@ -131,7 +138,8 @@ class HeldCalls:
             return [outcome]
         if call.outcomes is None:
             outcome = outcome._replace(log=outcome.log or call.log)
-            call.outcomes = self._judge.decide(call.leader, outcome, call.event, report=call.report)
+            report = call.report or call.interim_report
+            call.outcomes = self._judge.decide(call.leader, outcome, call.event, report=report)
         return call.outcomes
 
     def merge_renewals(self, renewals: Iterable[LeaseRenewal]) -> Iterator[LeaseRenewal]:

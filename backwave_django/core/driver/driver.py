@@ -173,6 +173,14 @@ class Driver:
             if attempt.timeout_at is not None and attempt.timeout_at <= now
         ]
 
+    def record_interim_reports(self, reports: Mapping[UUID, e.CallReport]) -> None:
+        """Note the items that running calls have done so far, by the leases of their leaders.
+
+        This is no event, because a step would act on deadlines before the ends in the inbox.
+        """
+        for lease_id, report in reports.items():
+            self._held.calls.record_interim_report(lease_id, report)
+
     def step(self, event: e.Event, *, now: datetime) -> tuple[c.Command, ...]:
         """Process one event, and return the commands that the pump must run, in order."""
         assert not self._has_stopped, "step() after Exit or Halt"

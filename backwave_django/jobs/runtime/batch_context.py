@@ -1,7 +1,7 @@
 """The ``ctx`` of a function with ``batch``."""
 
 import json
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from datetime import datetime
 from functools import cached_property
 from typing import Never
@@ -21,8 +21,11 @@ class BatchContext(JobContext):
     It does so even if the call has only one job, so that any test finds the mistake.
     """
 
-    def begin_call(self, items: CallItems, *, is_atomic: bool) -> None:
-        """Note where ``done`` and ``fail`` report to."""
+    def begin_call(
+        self, items: CallItems, *, is_atomic: bool, must_stop: Callable[[], bool]
+    ) -> None:
+        """Note where ``done`` and ``fail`` report to, and when ``done`` must stop the function."""
+        self._must_stop = must_stop
         self._items = items
         self._is_atomic = is_atomic
 
@@ -30,6 +33,9 @@ class BatchContext(JobContext):
         """See ``JobContext.done``."""
         self._refuse_if_atomic("ctx.done()", "remove the call")
         self._items.mark_done(items)
+        if self._must_stop() and self._items.is_between_items:
+            self._items.has_stopped_function = True
+            self.raise_if_cancelled()
 
     def fail(self, item: object, error: object) -> None:
         """See ``JobContext.fail``."""

@@ -59,11 +59,20 @@ class CallItems:
         self._decode_again = decode_again
         self._done: list[_DoneReport] = []
         self._errors: dict[int, BaseException] = {}
+        #: Whether ``ctx.done`` has raised ``Cancelled``.
+        self.has_stopped_function = False
 
     @property
     def has_errors(self) -> bool:
         """Whether the function has failed any item."""
         return bool(self._errors)
+
+    @property
+    def is_between_items(self) -> bool:
+        """Whether, after a ``mark_done``, items are left and no transaction is open."""
+        results = self.collect_results()
+        has_items_left = len(results.done) + len(results.errors) < len(self._given)
+        return has_items_left and not self._done[-1].commits
 
     def mark_done(self, items: Sequence[object]) -> None:
         """Count ``items`` as done, once the transactions that are open now have committed."""
@@ -75,7 +84,7 @@ class CallItems:
         self._errors.setdefault(self._find_first(item, method="fail"), error)
 
     def collect_results(self) -> ItemResults:
-        """Return what has become of the items. Call it after the function has ended."""
+        """Return what has become of the items so far. The function may still be running."""
         results = ItemResults(set(), {})
         if not (self._done or self._errors):
             return results

@@ -380,9 +380,13 @@ class JobContext:
         """With ``batch``, report that these items need not run again, whatever comes next.
 
         The report holds if the function then raises, snoozes, times out or is stopped by a deploy,
-        but not if its process is killed. Inside a transaction that the function has opened, it
-        counts only once that commits. Each call counts one more of several equal items as done,
-        even if they have failed before. If you call the function directly, this does nothing.
+        but not if its process crashes or is killed from outside. Inside a transaction that the
+        function has opened, it counts only once that commits. Each call counts one more of several
+        equal items as done, even if they have failed before. If you call the function directly,
+        this does nothing.
+
+        If another call is about to get the remaining items, as at the end of a shutdown, this
+        raises ``Cancelled`` after the report. It never does so inside a transaction.
 
         Raises ``UsageError`` for an item that is not in the call, and in an atomic job.
         """

@@ -23,7 +23,7 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from datetime import UTC, datetime, timedelta
-from threading import Thread
+from threading import Thread, current_thread
 from typing import Final, cast
 from uuid import UUID
 
@@ -150,6 +150,9 @@ class Assignment(Struct, eq=False):
     #: Runs the synchronous calls of an attempt on the event loop.
     sync_calls: SyncCallExecutor | None = None
     log: JobLog | None = None
+    #: Returns the items that a function with ``batch`` has done so far, if there are new ones. Only
+    #: the pump calls it. For a job in its own process, it returns what that process has last sent.
+    poll_done_items: Callable[[], e.CallReport | None] = lambda: None
     #: Reports the attempt, if the project has an error tracker. If an attempt times out without
     #: one, the pump sets it.
     reporter: AttemptReporter | None = None
@@ -229,6 +232,18 @@ class Assignment(Struct, eq=False):
         if self.call_report is not None and isinstance(event, e.EVENTS_WITH_ITEMS):
             return cast("End", replace(event, items=self.call_report))
         return event
+
+    def must_stop_between_items(self) -> bool:
+        """Return whether ``ctx.done`` should stop the function, whose next items would run twice.
+
+        After a timeout, its reports count for another ``LEASE_DURATION``, so it may finish. An
+        async function stops at its ``await``, and any other thread may belong to a library.
+        """
+        reason = self.signals.cancel_reason
+        if reason is None or self.is_task or current_thread() is not self.thread:
+            return False
+        is_being_released = reason not in {CancelReason.TIMEOUT, CancelReason.OPERATOR}
+        return is_being_released or self.loses_transactions
 
     def note_commit(self) -> None:
         """Note that an atomic job has committed, so that a stopping pump awaits its callbacks."""

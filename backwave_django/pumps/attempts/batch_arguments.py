@@ -35,6 +35,8 @@ class Member(NamedTuple):
     is_positional: bool
     #: What earlier calls have reported about this very list.
     record: ItemRecord | None = None
+    #: Computed before the call, because ``InterimReporter`` must not run an upcast.
+    digest_after_upcast: str | None = None
 
     @property
     def pending(self) -> Sequence[int]:
@@ -71,6 +73,8 @@ def join_jobs(leader: LeasedJob, *, started_at: datetime) -> JoinedCall | e.OwnE
         elif members and not _may_share_call(member, members[0]):
             own_ends.append(e.AttemptReleased(lease_id=job.lease_id, started_at=started_at))
         else:
+            if len(member.items) > 1 and _needs_upcast(job, job_type):
+                member = member._replace(digest_after_upcast=digest_items(job, job_type))
             members.append(_add_record(member, job_type) if job.item_record else member)
     if own_ends and not leader.followers:
         return own_ends[0]
@@ -90,7 +94,7 @@ def join_jobs(leader: LeasedJob, *, started_at: datetime) -> JoinedCall | e.OwnE
 def digest_items(job: LeasedJob, job_type: AnyJobType) -> str:
     """Return the digest of a job's decoded list, for its ``ItemRecord``."""
     name = job_type.parameters.ordered[0]
-    if to_job_type_version(job.payload_version) == job_type.version:
+    if not _needs_upcast(job, job_type):
         return digest_stored_items(job.payload, name)
     # An upcast may have changed the list. If it has not, this gives the same digest.
     items = _decode_items(job, job_type)
@@ -99,6 +103,10 @@ def digest_items(job: LeasedJob, job_type: AnyJobType) -> str:
     except UsageError:  # An upcast may make items that no job could store.
         encoded = f"{job_type.version} {job.payload}"
     return digest_list(encoded.encode())
+
+
+def _needs_upcast(job: LeasedJob, job_type: AnyJobType) -> bool:
+    return to_job_type_version(job.payload_version) != job_type.version
 
 
 def _join(members: list[Member]) -> list[Any]:
@@ -131,7 +139,7 @@ def _add_record(member: Member, job_type: AnyJobType) -> Member:
     record = ItemRecord.decode(member.job.item_record)
     if record is None or record.count != len(member.items):
         return member
-    if record.digest != digest_items(member.job, job_type):
+    if record.digest != (member.digest_after_upcast or digest_items(member.job, job_type)):
         return member
     # A job with only given-up items is dead-lettered, so it has been requeued, by a release that
     # does not revive items. An atomic call succeeds as a whole, and so must leave none out.

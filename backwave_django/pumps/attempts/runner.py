@@ -65,6 +65,7 @@ from backwave_django.pumps.attempts.assignment import Assignment
 from backwave_django.pumps.attempts.atomic import AtomicRunner
 from backwave_django.pumps.attempts.batch_arguments import JoinedCall, join_jobs
 from backwave_django.pumps.attempts.batches import BatchExecution
+from backwave_django.pumps.attempts.call_reports import InterimReporter
 from backwave_django.pumps.attempts.checkpoints import LeasedCheckpoints
 from backwave_django.pumps.attempts.execution import (
     Handler,
@@ -575,8 +576,7 @@ class AttemptRunner:
         context = self._build_job_context(assignment, services, job_type, log)
         build: Callable[..., JobExecution] = JobExecution
         if joined and isinstance(context, BatchContext):
-            items = CallItems(joined.items, decode_again=joined.decode_items_again)
-            context.begin_call(items, is_atomic=job_type.atomic)
+            items = self._begin_call(assignment, joined, context)
             build = partial(BatchExecution, joined=joined, items=items)
         return build(
             assignment=assignment,
@@ -589,6 +589,17 @@ class AttemptRunner:
             log=log,
             attempt_logger=self.attempt_logger,
         )
+
+    def _begin_call(
+        self, assignment: Assignment, joined: JoinedCall, context: BatchContext
+    ) -> CallItems:
+        """Return the items of a call, on which its function reports, and which the pump reads."""
+        items = CallItems(joined.items, decode_again=joined.decode_items_again)
+        context.begin_call(
+            items, is_atomic=joined.job_type.atomic, must_stop=assignment.must_stop_between_items
+        )
+        assignment.poll_done_items = InterimReporter(joined, items, self._clock).build_if_changed
+        return items
 
     def _build_job_context(
         self, assignment: Assignment, services: AttemptServices, job_type: AnyJobType, log: JobLog

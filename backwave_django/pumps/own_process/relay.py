@@ -15,7 +15,7 @@ from functools import partial
 from typing import Any, Final
 from uuid import UUID
 
-from msgspec import Struct
+from msgspec import Struct, to_builtins
 
 from backwave_django.core.driver.commands import CancelReason
 from backwave_django.core.driver.events import AttemptEnded
@@ -75,6 +75,8 @@ class AttemptLink:
             if self.assignment.has_ended:
                 return
             self.apply(*self._channel.receive())
+            if self.assignment.signals.stopping or self.assignment.signals.cancel_reason:
+                self._send_done_items()
             for progress in self._progress.take():
                 self._send_progress(progress)
             if sample := sample_if_due(self.assignment, now=self._clock.now(), owns_process=True):
@@ -126,8 +128,14 @@ class AttemptLink:
                 self._send(cancelling_sql=True)
             self._send(timeout_stack=read_stacks(self.assignment, owns_process=True))
         self._send(whole_log=self.assignment.read_log())
+        self._send_done_items()
         self.assignment.halt()
         self._send(halted=True)
+
+    def _send_done_items(self) -> None:
+        """Send the items that a function with ``batch`` has done, before a kill can lose them."""
+        if report := self.assignment.poll_done_items():
+            self._send(done_items=to_builtins(report))
 
     def _ask_for_permit(self, answer: PermitAnswer) -> None:
         """Ask the pump for a permit, and wait for it here. The second thread polls too rarely."""

@@ -15,6 +15,8 @@ from contextlib import closing
 from datetime import datetime
 from typing import Any, Final
 
+from msgspec import convert
+
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.commands import CancelReason
 from backwave_django.core.lifecycle.checkpoints import FailureCounts
@@ -259,6 +261,9 @@ class AttemptWatcher:
             self._progress.set_progress(self._assignment.job.lease_id, *progress, data=data)
         elif "failure_counts" in message:
             self._assignment.set_failure_counts_if_given(FailureCounts(*message["failure_counts"]))
+        elif "done_items" in message:
+            report = convert(message["done_items"], e.CallReport, strict=False)
+            self._assignment.poll_done_items = lambda: report
         elif "wants_permit" in message and self._assignment.permit:
             # The pump suspends the timeout while a job waits for a permit. If it heard of the start
             # only afterwards, it would count that wait.

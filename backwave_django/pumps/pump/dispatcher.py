@@ -16,6 +16,7 @@ from backwave_django.core.driver.commands import CancelReason, Execute
 from backwave_django.core.driver.config import DriverConfig
 from backwave_django.core.driver.events import (
     AttemptBegan,
+    CallReport,
     Event,
     FinishRequested,
     JobTypesMeasured,
@@ -87,6 +88,8 @@ class Dispatcher:
         self._isolation_logged_at: dict[tuple[str, bool], datetime] = {}
         #: Held-back jobs with a timeout whose start the driver has not heard of.
         self._awaiting_timeout_start: list[UUID] = []
+        #: The calls of functions with ``batch`` that the driver may soon give up on.
+        self.stopping_calls: Final[set[Assignment]] = set()
 
     def execute(self, command: Execute, *, config: DriverConfig) -> None:
         """Give each job in ``command`` to a worker. The jobs were claimed under ``config``."""
@@ -174,6 +177,18 @@ class Dispatcher:
         self._awaiting_timeout_start = still_waiting
         return starts
 
+    def collect_interim_reports(self) -> dict[UUID, CallReport]:
+        """Return the items that the ``stopping_calls`` have done so far, by lease."""
+        reports = {}
+        for assignment in tuple(self.stopping_calls):
+            lease_id = assignment.job.lease_id
+            # A call that has ended is read once more, because its process may have been killed.
+            if self._pump.assignments.find(lease_id) is None:
+                self.stopping_calls.remove(assignment)
+            if report := assignment.poll_done_items():
+                reports[lease_id] = report
+        return reports
+
     def check_overdue_attempts(
         self, lease_ids: Iterable[UUID], *, now: datetime
     ) -> OverdueAttemptsChecked | None:
@@ -225,12 +240,16 @@ class Dispatcher:
         """Signal the shutdown to all running jobs, which are cancelled after ``max_wait``."""
         for assignment in self._pump.assignments.list_all():
             assignment.signals.notify_shutdown(max_wait)
+            if assignment.is_call:
+                self.stopping_calls.add(assignment)
         self._work_queue.release()
 
     def cancel(self, lease_id: UUID, reason: CancelReason) -> None:
         """Ask one job function to stop."""
         assignment = self._running.get(lease_id)
         if assignment is not None:
+            if assignment.is_call:
+                self.stopping_calls.add(assignment)
             has_timed_out = reason is CancelReason.TIMEOUT and not assignment.committing
             if has_timed_out and not assignment.is_withdrawn:
                 self._attempts.notify_timed_out(assignment)

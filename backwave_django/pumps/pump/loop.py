@@ -134,6 +134,8 @@ class PumpLoop:
 
     def _step_driver(self, event: e.Event) -> None:
         """Pass ``event`` to the driver, and queue the commands that it returns."""
+        if self._dispatcher.stopping_calls:  # Any event may make the driver give up on them.
+            self._driver.record_interim_reports(self._dispatcher.collect_interim_reports())
         now = self._clock.now()
         timeout_at = self._driver.timeout_at
         # Any event makes the driver time out its overdue attempts. Some of those began late, or not

@@ -133,6 +133,24 @@ def test_report_counts_at_a_shutdown():
     assert [each.kind for each in outcomes] == ["released", "succeeded"]
 
 
+def test_interim_report_counts_if_the_function_never_ends():
+    pump = start(call(1, 2), shutdown_timeout=timedelta(seconds=4))
+    pump.send(e.DrainRequested(), 1)
+    report = report_of(about(2, count=1, done=(0,)))
+    pump.driver.record_interim_reports({d.lease(1): report, d.lease(9): report})
+    pump.send(d.TICK, 5)
+    assert [each.kind for each in list_outcomes(pump, c.Release)] == ["released", "succeeded"]
+
+
+def test_late_interim_report_hides_no_failed_item():
+    pump = start(call(1, 2), call(3))
+    done, failed = about(1, count=1, done=(0,)), about(2, count=1, failed=[(0, GIVE_UP)])
+    pump.send(e.AttemptSucceeded(d.lease(1), d.T0, d.T0, items=report_of(done, failed)), 0)
+    pump.driver.record_interim_reports({d.lease(1): report_of(done)})
+    pump.send(d.TICK, 2)
+    assert [each.kind for each in list_outcomes(pump)] == ["succeeded", "gave_up"]
+
+
 @pytest.mark.parametrize(
     ("event", "kinds"),
     [

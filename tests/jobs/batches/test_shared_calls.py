@@ -70,13 +70,15 @@ def test_line_and_key_of_the_items_stay_allowed(harness):
 
 
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
-@pytest.mark.parametrize("kind", ["generator", "coroutine"])
+@pytest.mark.parametrize("kind", ["generator", "coroutine", "coroutines"])
 def test_function_that_returns_its_work_undone_fails(harness, calls, kind):
     async def send(ids):
         calls.append(ids)
 
     @backwave.job("batch.lazy", batch=BATCH)
     async def lazy(ids: list[int]):
+        if kind == "coroutines":
+            return [send([item]) for item in ids]
         return send(ids) if kind == "coroutine" else (calls.append(item) for item in ids)
 
     enqueue(lazy, 2)

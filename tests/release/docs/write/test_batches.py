@@ -75,6 +75,18 @@ def test_each_device_gets_one_message_although_every_21st_request_is_refused(job
     assert Job.objects.filter(state="succeeded", spent=0).count() == 2
 
 
+def test_device_that_always_fails_holds_up_no_other_of_its_job(jobs):
+    def send(device_id, _text):
+        if device_id == 2:
+            raise ConnectionResetError
+
+    jobs.push.send.side_effect = send
+    with Harness(raises=False) as harness:
+        jobs.notify.enqueue([1, 2, 3], "Sale!")
+        harness.advance(days=1)
+    assert [each.args[0] for each in jobs.push.send.mock_calls if each.args[0] != 2] == [1, 3]
+
+
 @pytest.mark.parametrize("is_deleted", [False, True])
 def test_change_during_a_slow_call_waits_for_that_call(jobs, is_deleted):
     product = Product.objects.create(title="old")

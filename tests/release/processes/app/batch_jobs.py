@@ -5,6 +5,7 @@ import json
 import os
 import signal
 import threading
+from contextlib import suppress
 from pathlib import Path
 
 from django.contrib.auth.models import Group
@@ -89,6 +90,28 @@ async def apush(ids: list[int], gate: str, ctx: backwave.JobContext = backwave.c
         while item == HANGING and not await asyncio.to_thread(Path(gate).exists):
             await asyncio.sleep(0.02)
         _send_each([item], gate, ctx)
+
+
+@backwave.job("field.push_unchecked", batch=backwave.Batch(9), retry=QUICK)
+def push_unchecked(
+    ids: list[int], gate: str, ctx: backwave.JobContext = backwave.context()
+) -> None:
+    """Report on each item, but never check for a stop, not even while a request hangs."""
+    for item in ids:
+        _begin_call([item], ctx)
+        while item == HANGING and not Path(gate).exists():
+            threading.Event().wait(0.02)
+        ctx.done(item)
+
+
+@backwave.job("field.push_slowly", batch=backwave.Batch(99), limit=backwave.Limit("pushes", 1))
+def push_slowly(ids: list[int], gate: str, ctx: backwave.JobContext = backwave.context()) -> None:
+    """Never check for a stop, and take a while for each item until the gate is open."""
+    with suppress(backwave.Cancelled):  # The skipped items must not count as done.
+        for item in ids:
+            _begin_call([item], ctx)
+            threading.Event().wait(0 if Path(gate).exists() else 0.1)
+            ctx.done(item)
 
 
 if os.environ.get("FIELD_ATOMIC_BATCH"):

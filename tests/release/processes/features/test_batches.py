@@ -15,6 +15,8 @@ from tests.release.processes.app.batch_jobs import (
     index,
     index_apart,
     push,
+    push_slowly,
+    push_unchecked,
     read_calls,
 )
 
@@ -134,6 +136,37 @@ def test_each_item_is_sent_once_although_its_call_is_stopped(
     states = [state for state, _spent in await_ends(runner)]
     assert states == ["succeeded", "dead_lettered", "succeeded"]
     assert sorted(await_calls(5)) == [[HANGING], [REJECTED], [1], [2], [3]]
+
+
+@pytest.mark.parametrize("pool", ["threads", "processes"])
+def test_deploy_stops_a_function_that_never_checks_between_two_items(runner, await_calls, pool):
+    push_slowly.enqueue_many([(ids, str(runner.gate)) for ids in ([0], [*range(1, 99)])])
+    worker = runner.runpumps(POOL_TYPE=pool, POOL_SIZE=1, SHUTDOWN_TIMEOUT=2)
+    await_calls(3)
+    worker.terminate()
+    assert worker.wait() == 0
+    runner.open_gate()
+    runner.runpumps()
+    assert await_ends(runner) == [("succeeded", 0)] * 2
+    assert sorted(await_calls(99)) == [[item] for item in range(99)]
+
+
+@pytest.mark.parametrize("stop", ["timeout", "deploy"])
+@pytest.mark.parametrize("pool", ["threads", "processes"])
+def test_done_items_stay_done_although_a_later_request_hangs(runner, await_calls, pool, stop):
+    bound = push_unchecked.options(timeout=1 if stop == "timeout" else 600, max_attempts=50)
+    bound.enqueue_many([(ids, str(runner.gate)) for ids in ([1], [2, HANGING, 3])])
+    worker = runner.runpumps(POOL_TYPE=pool, POOL_SIZE=2, SHUTDOWN_TIMEOUT=1, LEASE_DURATION=3)
+    await_calls(3)
+    if stop == "deploy":
+        worker.terminate()
+        worker.wait()
+    runner.until(Outcome.objects.exists)
+    runner.open_gate()
+    if stop == "deploy":
+        runner.runpumps()
+    assert [state for state, _spent in await_ends(runner)] == ["succeeded"] * 2
+    assert sorted(call for call in await_calls(5) if call != [HANGING]) == [[1], [2], [3]]
 
 
 def test_worker_that_leaves_a_call_behind_counts_its_jobs(runner, await_calls):
