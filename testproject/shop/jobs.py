@@ -145,11 +145,9 @@ def index_lines(line_ids: list[int], ctx: backwave.JobContext = backwave.context
             rejected = search.bulk_index(documents)
         except search.TooManyRequests as error:
             raise backwave.RetryAfter(error.retry_after) from error
-        for line_id in some:
-            if line_id in rejected:
-                ctx.fail(line_id, backwave.GiveUp(rejected[line_id]))
-            else:
-                ctx.done(line_id)
+        for line_id, reason in rejected.items():
+            ctx.fail(line_id, backwave.GiveUp(reason))
+        ctx.done(*(line_id for line_id in some if line_id not in rejected))
 
 
 @backwave.job(

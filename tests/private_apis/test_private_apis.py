@@ -46,7 +46,7 @@ OURS = {
         "_get_job_timeout",
         "_expects",
     ),
-    *("_parts", "_walk_parts_with_parents", "_is_parallel", "_stores_jobs"),
+    *("_elements", "_walk_elements_with_parents", "_is_parallel", "_stores_jobs"),
     *("_payload_version", "_stored_data", "_takes_typed_values", "_wire_name"),
     *("_error_if_unchecked", "_guard_output", "_has_read_state", "_seen_state"),
     *("_backwave_owner", "_checked_steps", "_guard_step"),

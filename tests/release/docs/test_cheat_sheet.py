@@ -145,7 +145,7 @@ def test_burst_runs_once(run, harness):
 
 
 def test_items_share_a_call(run, harness):
-    run(SHEET.block("def index")).index.enqueue([43])
+    run(SHEET.block("def notify")).notify.enqueue([43])
     assert (harness.advance(seconds=1), states()) == (1, ["succeeded"] * 2)
 
 
