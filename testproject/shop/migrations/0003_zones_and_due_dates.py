@@ -2,6 +2,8 @@ from django.db import migrations, models
 
 
 class Migration(migrations.Migration):
+    # Holding one table while waiting for the other could deadlock with jobs that read both.
+    atomic = False
     dependencies = [("shop", "0002_shipments")]
 
     operations = [
