@@ -16,7 +16,7 @@ reference. The package ``store`` explains the words. These rules apply to all me
 - Comparisons of instants are inclusive: due, expired, passed and over all mean "at or before
   ``now``".
 - Each method that ends a job also inserts the job's observers, in the same transaction.
-  ``StoreSettings.observers`` names them.
+  ``StoreSettings.observers`` names them. Each gets a ``handle_key`` checkpoint for the ended job.
 - A pump is live while it was seen within its lease duration and has not retired.
 - A job's ``pending_parents`` is the number of its unsettled incoming edges, in every state.
 - "Audited" means that the method writes an entry in the audit log.

@@ -46,6 +46,10 @@ class _SavedJobIdRow(NamedTuple):
 _INSERT_CHECKPOINT_SQL: Final = """
 INSERT INTO {checkpoint} (job_id, name, value, version, run, saves, saved_at)
 """
+INSERT_CHECKPOINT: Final = Statement(
+    _INSERT_CHECKPOINT_SQL
+    + "VALUES (%(job)s, %(name)s, %(value)s, %(version)s, %(run)s, 1, %(now)s)"
+)
 _ON_CONFLICT_UPDATE_SQL: Final = """
 ON CONFLICT (job_id, name) DO UPDATE SET value = excluded.value, version = excluded.version,
   run = excluded.run, saves = {checkpoint}.saves + 1, saved_at = excluded.saved_at

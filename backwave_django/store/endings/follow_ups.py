@@ -11,12 +11,15 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
+from backwave_django.core.lifecycle.checkpoints import handle_key
 from backwave_django.core.lifecycle.interruptions import was_interrupted_too_often
+from backwave_django.core.lifecycle.job import NewJob
 from backwave_django.core.lifecycle.observers import EndedJob, may_end_in_states
 from backwave_django.core.lifecycle.outcomes import ATTEMPT_USING_KINDS, Outcome
 from backwave_django.core.lifecycle.owners import Exemption
 from backwave_django.core.lifecycle.states import Cause, JobState
 from backwave_django.jobs.masking.quotes import JobSecrets
+from backwave_django.store.checkpoints import INSERT_CHECKPOINT
 from backwave_django.store.endings.sentry import report_to_sentry, states_reported_to_sentry
 from backwave_django.store.hints import announce_due_jobs
 from backwave_django.store.insert import insert_simple_jobs
@@ -152,9 +155,22 @@ def _follow_up(session: Session, ended_jobs: Sequence[EndedJob]) -> None:
 
 
 def _enqueue_observer_jobs(session: Session, ended_jobs: Sequence[EndedJob]) -> None:
-    jobs = [job for ended in ended_jobs for job in session.settings.observers.jobs(ended)]
-    if jobs:
-        insert_simple_jobs(session, jobs)
-        announce_due_jobs(
-            session, [(job.queue, job.priority) for job in jobs if job.due_at is None]
-        )
+    pairs = [(job, ended) for ended in ended_jobs for job in session.settings.observers.jobs(ended)]
+    if not pairs:
+        return
+    jobs = [job for job, _ended in pairs]
+    insert_simple_jobs(session, jobs)
+    session.executor.execute_many(INSERT_CHECKPOINT, [_build_handle_row(*pair) for pair in pairs])
+    announce_due_jobs(session, [(job.queue, job.priority) for job in jobs if job.due_at is None])
+
+
+def _build_handle_row(observer: NewJob, ended: EndedJob) -> dict[str, object]:
+    """Return the checkpoint that keeps a job from the purge while its observer may read it."""
+    return {
+        "job": observer.id,
+        "name": handle_key(ended.job_id),
+        "value": ended.job_id.hex,
+        "version": 1,
+        "run": 0,
+        "now": ended.finished_at,
+    }

@@ -33,7 +33,7 @@ from backwave_django.core.lifecycle.checkpoints import (
 )
 from backwave_django.core.lifecycle.job import to_stored_version
 from backwave_django.core.lifecycle.states import JobState
-from backwave_django.store.checkpoints import read_checkpoints, read_waits
+from backwave_django.store.checkpoints import INSERT_CHECKPOINT, read_checkpoints, read_waits
 from backwave_django.store.hints import announce_due_jobs
 from backwave_django.store.item_records import forget_items
 from backwave_django.store.job_locks import LockedJob, lock_jobs
@@ -44,12 +44,6 @@ from backwave_django.store.sql.session import Session
 from backwave_django.store.sql.statements import IdRow, Statement
 from backwave_django.store.sql.steps import delete_where
 
-_INSERT_CHECKPOINT: Final = Statement(
-    """
-INSERT INTO {checkpoint} (job_id, name, value, version, run, saves, saved_at)
-VALUES (%(job)s, %(name)s, %(value)s, %(version)s, %(run)s, 1, %(now)s)
-"""
-)
 _UPDATE_CHECKPOINT_VALUE: Final = Statement(
     "UPDATE {checkpoint}{index:backwave_checkpoint_name} SET value = %(value)s"
     " WHERE job_id = %(job)s AND name = %(name)s"
@@ -86,7 +80,7 @@ def save_checkpoints_after_lease(
         for checkpoint in values:
             if checkpoint.name not in runs:
                 row = {"job": job_id, "run": run, "now": now, **checkpoint._asdict()}
-                session.executor.execute(_INSERT_CHECKPOINT, row)
+                session.executor.execute(INSERT_CHECKPOINT, row)
     return True
 
 
@@ -129,7 +123,7 @@ def _save_event_and_wake_job(
         with session.executor.transaction():
             event = {"job": job.id, "name": key, "value": value, "now": now}
             version = to_stored_version(1, value)
-            session.executor.execute(_INSERT_CHECKPOINT, event | {"version": version, "run": 0})
+            session.executor.execute(INSERT_CHECKPOINT, event | {"version": version, "run": 0})
     except database_errors() as error:
         if not is_unique_violation(error):
             raise

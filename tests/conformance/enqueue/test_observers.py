@@ -17,6 +17,7 @@ from tests.conformance.subjects import Subject
 from tests.conformance.summaries import states
 from tests.support.builders import (
     ACTOR,
+    DAY,
     FAILURE,
     HOUR,
     MINUTE,
@@ -311,3 +312,20 @@ def test_a_turn_notifies_observers_of_its_outcomes(watched: Watched) -> None:
     _, claimed = subject.store.report_and_claim([failed(job)], claim_request(), now=NOW)
     assert [job.job_id for job in claimed.jobs] == [uid(2)]
     assert alerts(subject) == [1]
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+def test_observed_job_stays_until_its_observer_has_run(watched: Watched, is_cancelled) -> None:
+    subject, _watch = watched(JobState.SUCCEEDED, JobState.CANCELLED)
+    store = subject.store
+    store.enqueue([new_job(1)])
+    if is_cancelled:
+        store.cancel([uid(1)], actor=ACTOR, now=NOW)
+    else:
+        run(store, succeeded)
+    later = T0 + 100 * DAY
+    assert store.purge(limit=10, now=later).count == 0
+    (alert,) = store.claim(claim_request("alerts"), now=later).jobs
+    store.report([succeeded(alert)], now=later)
+    store.purge(limit=10, now=later + 2 * DAY)
+    assert uid(1) not in subject.observe().jobs

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from backwave_django.core.lifecycle.checkpoints import Checkpoint, handle_key
 from backwave_django.core.lifecycle.interruptions import was_interrupted_too_often
 from backwave_django.core.lifecycle.observers import EndedJob
 from tests.support.memory_store.enqueueing import enqueue
+from tests.support.memory_store.rows import CheckpointRow
 
 if TYPE_CHECKING:
     from tests.support.memory_store.rows import OutcomeRow
@@ -17,9 +19,12 @@ def enqueue_observer_jobs(tables: Tables) -> None:
     """Enqueue a job for each observer of each job that has ended since the last call."""
     rows, tables.unobserved_outcomes = tables.unobserved_outcomes, []
     observers = tables.settings.observers
-    jobs = [job for row in rows for job in observers.jobs(_build_ended_job(tables, row))]
-    if jobs:
-        enqueue(tables, jobs)
+    pairs = [(job, row) for row in rows for job in observers.jobs(_build_ended_job(tables, row))]
+    if pairs:
+        enqueue(tables, [job for job, _row in pairs])
+    for job, row in pairs:
+        handle = Checkpoint(handle_key(row.job_id), row.job_id.hex, 1, 1)
+        tables.checkpoints[job.id] = {handle.name: CheckpointRow(handle, 0, row.finished_at)}
 
 
 def _build_ended_job(tables: Tables, row: OutcomeRow) -> EndedJob:

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from itertools import islice
 from typing import TYPE_CHECKING
+from uuid import UUID
 
 from backwave_django.core.bounds import HOLD_AND_RESERVATION_RETENTION, PURGE_INTERVAL
 from backwave_django.core.contract import SweepResult
+from backwave_django.core.lifecycle.checkpoints import handle_key
 from backwave_django.core.lifecycle.dependencies import has_parent_ended
 from backwave_django.core.lifecycle.interruptions import (
     LEASE_GONE_FAILURE,
@@ -39,7 +41,6 @@ from tests.support.memory_store.tables import UNFINISHED_STATES
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from datetime import datetime
-    from uuid import UUID
 
     from backwave_django.core.lifecycle.type_retention import JobPeriods
     from tests.support.memory_store.rows import JobRow, LeaseRow
@@ -218,7 +219,7 @@ def _find_jobs_still_needed(tables: Tables, periods: JobPeriods, *, now: datetim
         horizon = _get_cutoff(periods, job, now=now)
         return horizon is None or job.terminal_at >= horizon
 
-    needs: dict[UUID, set[UUID]] = {}
+    needs = {job_id: _list_saved_handles(tables, job_id) for job_id in tables.checkpoints}
     for edge in (edge for edges in tables.children.values() for edge in edges.values()):
         parent, child = tables.jobs.get(edge.parent), tables.jobs.get(edge.child)
         if parent is None or child is None or edge.kind == "line":
@@ -241,6 +242,11 @@ def _find_jobs_still_needed(tables: Tables, periods: JobPeriods, *, now: datetim
         reached = {other for job_id in reached for other in needs.get(job_id, ())} - needed
         needed |= reached
     return needed
+
+
+def _list_saved_handles(tables: Tables, job_id: UUID) -> set[UUID]:
+    saved = tables.checkpoints[job_id].items()
+    return {UUID(row.checkpoint.value) for name, row in saved if name.startswith(handle_key(""))}
 
 
 def delete_jobs(tables: Tables, job_ids: Sequence[UUID]) -> None:

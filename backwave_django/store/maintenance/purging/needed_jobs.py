@@ -2,7 +2,8 @@
 
 A job *may still run* if it is unfinished, or could be requeued. It needs its parents and parts, its
 workflow, the jobs whose handles it has saved, and the children that its failure has cancelled,
-because a requeue brings those back. Whatever a needed job needs must stay too.
+because a requeue brings those back. An observer starts out with a saved handle of the job that it
+observes. Whatever a needed job needs must stay too.
 """
 
 from collections.abc import Iterable, Sequence
