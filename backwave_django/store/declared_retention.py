@@ -1,6 +1,5 @@
 """Writes the retention periods that this process's code declares to the database."""
 
-from collections.abc import Iterable
 from datetime import datetime
 
 from backwave_django.conf import get_config
@@ -12,23 +11,11 @@ from backwave_django.jobs.declare.registry import registry
 from backwave_django.jobs.declare.retained_types import list_names_with_retention_in_settings
 
 
-def sync_retention(
-    store: Store, *, stored_names: Iterable[str], now: datetime
-) -> tuple[RuleChange, ...]:
-    """Make this project's rules match its code, even where that shortens them.
-
-    ``stored_names`` are the job names that have rules.
-    """
-    _load_job_types([*stored_names, *list_names_with_retention_in_settings()])
+def sync_retention(store: Store, *, now: datetime) -> tuple[RuleChange, ...]:
+    """Make this project's rules match its declared job types, even where that shortens them."""
     return store.declare_retention(
         registry.retention_periods(), owner=get_config().schedule_owner, may_shorten=True, now=now
     )
-
-
-def _load_job_types(wire_names: Iterable[str]) -> None:
-    """Declare those of these types that wait for their first use, such as mail and some tasks."""
-    for wire_name in wire_names:
-        registry.find(wire_name)
 
 
 class RetentionRecorder:
@@ -38,7 +25,8 @@ class RetentionRecorder:
     """
 
     def __init__(self) -> None:
-        _load_job_types(list_names_with_retention_in_settings())
+        for wire_name in list_names_with_retention_in_settings():
+            registry.find(wire_name)  # Mail and some tasks wait for their first use.
         self._recorded_names: set[str] = set()
 
     def record_new_types(self, store: Store, *, now: datetime) -> None:

@@ -95,6 +95,22 @@ def test_settings_merge_by_state_and_a_wildcard_only_fills_gaps(settings):
     assert deploy("keep.bill", unique="k", if_duplicate="reject").retention == {"quarantined": DAY}
 
 
+@pytest.mark.parametrize(
+    ("options", "applies"),
+    [
+        *(({"if_duplicate": each}, True) for each in ("allow", "replace", "wait", "supersede")),
+        ({"debounce": 5}, True),
+        ({"if_duplicate": "allow_after_failure"}, False),
+        ({"if_duplicate": "reject_after_failure"}, False),
+        ({"if_duplicate": "reject"}, False),
+    ],
+)
+def test_wildcard_skips_only_the_types_whose_finished_jobs_block_a_key(settings, options, applies):
+    settings.BACKWAVE = {"JOB_OPTIONS": {"keep.*": {"retention": LONG}}}
+    bill = deploy("keep.bill", unique="k", **options)
+    assert bill.retention == ({"succeeded": 3650 * DAY} if applies else {})
+
+
 @commits
 def test_purge_obeys_the_code_before_any_migrate():
     deploy("keep.bill", retention=LONG)
@@ -183,7 +199,7 @@ def late_task(tmp_path, monkeypatch):
     )
     monkeypatch.syspath_prepend(tmp_path)
     yield "keep_late.bill"
-    del sys.modules["keep_late"]
+    sys.modules.pop("keep_late", None)
 
 
 @commits
@@ -192,6 +208,45 @@ def test_worker_stores_the_period_of_a_task_that_it_imports_late(late_task):
     run_worker()
     deploy()
     assert Job.objects.filter(state="succeeded").update(terminal_at=timezone.now() - 100 * DAY)
+    assert count_after_purge() == 1
+
+
+@commits
+def test_period_of_a_late_task_is_stored_before_its_worker_can_be_killed(late_task, tmp_path):
+    module = tmp_path / "keep_late.py"
+    module.write_text(
+        "from backwave_django.models.retention import RetentionRule\n"
+        + module.read_text().replace("...", "return RetentionRule.objects.count()")
+    )
+    payload = '{"args": [], "kwargs": {}}'
+    job = JobFactory(wire_name=late_task, payload=payload, due_at=timezone.now())
+    run_worker()
+    assert backwave.JobHandle(job.pk).refresh().output == 1
+
+
+@commits
+@pytest.mark.parametrize("state", ["succeeded", "cancelled"])
+def test_migrate_protects_the_jobs_of_a_late_task_that_no_worker_has_run_since(
+    late_task, settings, state
+):
+    settings.BACKWAVE = {"JOB_OPTIONS": {"keep_late.*": {"retention": {"CANCELLED": None}}}}
+    finish("keep.other", age=100 * DAY)
+    job = JobFactory(wire_name=late_task, state=state, terminal_at=timezone.now() - 100 * DAY)
+    migrate()
+    deploy()
+    count_after_purge()
+    assert list(Job.objects.all()) == [job]
+
+
+@commits
+def test_late_task_that_cannot_be_imported_keeps_its_period(late_task, tmp_path):
+    finish(late_task, age=100 * DAY)
+    migrate()
+    deploy()
+    sys.modules.pop("keep_late", None)
+    (tmp_path / "keep_late.py").write_text("raise OSError('no GPU')")
+    reason = "unchanged, because its import failed with OSError: no GPU"
+    assert migrate() == [f"Retention of {late_task}: {reason}"]
     assert count_after_purge() == 1
 
 

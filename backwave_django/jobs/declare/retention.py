@@ -4,12 +4,17 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from backwave_django.core.errors import InvalidOption
+from backwave_django.core.lifecycle.job import IfDuplicate
 from backwave_django.core.lifecycle.retention import JobRetention, TypePeriods
 from backwave_django.core.settings.fields import get_declared_settings
 from backwave_django.core.settings.validators import choice_validator, validate_dict_keys
 from backwave_django.jobs.declare.job_type import Declaration
 
 _SETTINGS_BY_KEY: Final = {each.key: each for each in get_declared_settings(JobRetention)}
+#: Under these policies, a finished job may block its unique key until it is deleted.
+_BLOCKING_POLICIES: Final = frozenset(
+    {IfDuplicate.ALLOW_AFTER_FAILURE, IfDuplicate.REJECT_AFTER_FAILURE, IfDuplicate.REJECT}
+)
 
 
 def check_retention(value: object, name: str) -> TypePeriods:
@@ -35,5 +40,6 @@ def narrow_wildcard_retention(options: dict[str, Any], declared: Declaration) ->
     """
     periods = options.pop("retention")
     open_periods = {state: periods[state] for state in periods if state not in declared.retention}
-    if open_periods and declared.unique is None:
+    blocks_key = declared.unique is not None and declared.unique.if_duplicate in _BLOCKING_POLICIES
+    if open_periods and not blocks_key:
         options["retention"] = open_periods

@@ -36,6 +36,7 @@ from backwave_django.core.lifecycle.leases import (
 )
 from backwave_django.core.lifecycle.outcomes import (
     Outcome,
+    OutcomeKind,
     ReportedOutcome,
     ReportStatus,
     strip_failure_details,
@@ -260,6 +261,9 @@ class StoreClient:
         An example is the result of a Celery task. An outcome is left out until its value is stored.
         Otherwise, if the pump died in between, the job would have succeeded without a result.
         """
+        # A pump releases the job for which it has just imported a type with a retention.
+        if any(outcome.kind is OutcomeKind.RELEASED for outcome in outcomes):
+            self._record_retention_of_new_types()
         ready = self._deferred_writes.flush(self.store, outcomes)
         return self._add_evidence(self._progress.attach_progress(ready))
 

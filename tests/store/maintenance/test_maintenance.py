@@ -12,7 +12,8 @@ from backwave_django.checks import databases
 from backwave_django.core.groups import PumpStopConditions
 from backwave_django.models import Job, Lease, Pump
 from backwave_django.monitor import run_diagnostics
-from tests.support.builders import T0, new_job
+from backwave_django.store.maintenance.purging import sweep
+from tests.support.builders import ACTOR, DAY, T0, new_job, uid
 from tests.support.factories import JobFactory, LeaseFactory, PumpFactory
 from tests.support.pumps.notes import note
 from tests.support.pumps.running import RunningNode
@@ -120,3 +121,22 @@ def test_work_that_arises_during_a_round_of_sweeps_is_done_by_the_next(store):
     store.expire_leases(limit=10, now=T0)
     store.settle(limit=10, now=T0)
     assert Job.objects.get().state == "expired"
+
+
+@pytest.mark.parametrize("ends_again", [False, True])
+def test_job_that_is_requeued_during_a_purge_stays(store, monkeypatch, ends_again):
+    store.enqueue([new_job(1), new_job(2)])
+    store.cancel([uid(1), uid(2)], actor=ACTOR, now=T0)
+    now = T0 + 100 * DAY
+    choose_jobs = sweep.choose_jobs_to_purge
+
+    def choose_and_then_requeue(*args, **kwargs):
+        batch = choose_jobs(*args, **kwargs)
+        store.requeue([uid(1)], actor=ACTOR, now=now)
+        if ends_again:
+            store.cancel([uid(1)], actor=ACTOR, now=now)
+        return batch
+
+    monkeypatch.setattr(sweep, "choose_jobs_to_purge", choose_and_then_requeue)
+    assert store.purge(limit=10, now=now).count == 1
+    assert Job.objects.get().pk == uid(1)
