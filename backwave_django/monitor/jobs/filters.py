@@ -263,7 +263,7 @@ FILTERS: Final = {
         is_indexed=True,
     ),
     "call": JobFilter(
-        "A call of a batch that they have shared, as the ID of its first job and that job's run.",
+        "A call of a batch that they have shared, as the ID of one of them and that job's run.",
         label=pgettext_lazy("one run of a batch function", "Call"),
         condition=call_condition,
         is_indexed=True,
