@@ -73,6 +73,10 @@ def fill(own_schedules):
 
     def fill(count, *, per_day):
         with connection.cursor() as cursor:
+            if connection.vendor == "postgresql":
+                # Another test's rows are dead entries in the index of primary keys. The planner
+                # reads those to find the lowest key, and that would count as a cost of the walk.
+                cursor.execute("TRUNCATE rows_visit")
             step = int(DAY.total_seconds() * 1e6) // per_day
             cursor.execute(FILL[connection.vendor].format(count=count), [step])
             if connection.vendor == "postgresql":
@@ -124,4 +128,4 @@ def test_idle_look_reads_only_the_open_windows(fill, note):
         walk()
     with measure(f"idle look at {1_000_000 * SCALE:,} rows") as idle:
         walk()
-    assert idle.rows < 10 * read_ledger().enqueued < 202_000
+    assert idle.rows < 5 * read_ledger().enqueued < 101_000
