@@ -109,6 +109,8 @@ PRIVATE_NAMES: Final = (
         "django.db.models.sql.query:Query.select_for_update",
         "django.db.models.sql.query:Query.annotations",
         "django.db.models.sql.query:Query.alias_map",
+        "django.db.models.sql.query:Query.clear_where",
+        "django.db.models.sql.query:Query.standard_ordering",
         "django.db.models.sql.datastructures:Join.join_field",
         "django.db.models.sql.datastructures:Join.parent_alias",
         "django.db.models.expressions:BaseExpression.flatten",

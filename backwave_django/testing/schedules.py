@@ -143,9 +143,8 @@ class HarnessStore(ShortcutStore):
         now = self.clock()
         rows = read_schedules(self, SELECT_ALL_SCHEDULES)
         rows = [row for row in rows if row.created_at > now or not only_later]
-        update_schedules(
-            self, [plan_first_run(replace(row, created_at=now), now=now) for row in rows]
-        )
+        rows = [replace(row, created_at=now, resumed_at=None) for row in rows]
+        update_schedules(self, [plan_first_run(row, now=now) for row in rows])
 
     def find_schedule_run_ahead(self) -> ScheduleRow | None:
         """Return a chosen schedule that has handled runs after the virtual time, if any has."""

@@ -171,6 +171,16 @@ def test_walks_neither_count_as_skipped_nor_clear_the_alert(is_walking):
     assert status is (ScheduledRunStatus.NO_RUN if is_walking else ScheduledRunStatus.ENQUEUED)
 
 
+@pytest.mark.parametrize(
+    ("earlier", "restarts"),
+    [({"wire_name": "plain"}, True), ({"no_overlap": False}, True), ({}, False)],
+)
+def test_first_walks_of_their_kind_do_not_reach_back_before_the_deploy(earlier, restarts):
+    row = replace(ROW, spec=replace(SPEC, rule=ScheduleRule(cron="0 2 * * *"), **earlier))
+    updated, _result = transitions.apply_declaration(row, SPEC, owner="code", now=NOW + HOUR)
+    assert r.find_start_of_walk(LEDGER, updated) == (NOW + HOUR if restarts else NOW)
+
+
 def test_groups_have_a_fixed_order_but_keep_that_of_a_key():
     specs = [("a", "supersede"), ("b", "wait"), (None, "wait"), ("a", "wait"), ("c", "reject")]
     jobs = [

@@ -148,7 +148,8 @@ class ScheduleRow(Struct, frozen=True, kw_only=True):
     shape if they differ in their rules and in the values of their arguments only.
 
     With ``each``, ``skipped`` and ``missed_at`` count the runs of rows, and ``resumed_at`` is the
-    end of the last pause or retirement, during which no run counts as missed.
+    end of the last pause or retirement, or when the schedule began to walk or to poll. No earlier
+    run is made up for, or counts as missed.
     """
 
     spec: ScheduleSpec

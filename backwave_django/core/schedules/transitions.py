@@ -122,6 +122,10 @@ def apply_declaration(
         return None, ScheduleSyncResult(spec.name, ScheduleSyncStatus.UNCHANGED)
     if row.retired_at is None:
         updated = _apply_new_spec(row, spec, now=now)
+        # A walk makes up for the runs since the last one. Without this, it would repeat the last
+        # run of a schedule that had no walks, or that had one only at each of its times.
+        if (spec.is_walk and not row.spec.is_walk) or (spec.polls and not row.spec.polls):
+            updated = replace(updated, resumed_at=updated.cursor)
     else:
         updated = _restart(replace(row, spec=spec, retired_at=None, missed_at=None), now=now)
     return updated, ScheduleSyncResult(

@@ -2,12 +2,13 @@
 
 from collections.abc import Iterable
 from datetime import UTC, date, datetime
+from functools import cached_property
 from typing import Any, Final, NamedTuple
 
 from django.conf import settings
 from django.core.exceptions import FieldError
-from django.db import models
-from django.db.models import F, QuerySet
+from django.db import connections, models
+from django.db.models import F, Q, QuerySet
 from django.utils import timezone
 
 from backwave_django.core.errors import InvalidOption
@@ -50,6 +51,8 @@ class Rows:
             _resolve(rows, "timezone", options.zone_field)
         if options.at:
             self._check_at(_resolve(rows, "at", options.at))
+        if not rows.query.standard_ordering:  # ``order_by`` does not undo a ``reverse``.
+            rows = rows.reverse()
         self._rows = rows.using(rows.select_for_update().db).prefetch_related(None).order_by()
         self._columns = ("pk", *options.fields, *filter(None, (options.zone_field, options.at)))
 
@@ -85,11 +88,27 @@ class Rows:
     def list_zones(self) -> list[object]:
         """Return the distinct values of the zone's field."""
         name = self._options.zone_field
-        rows = self._rows
-        if self._options.takes_time and name not in rows.query.annotations:
-            # At its own time, a zone may have rows that this queryset lacks.
-            rows = self.model._base_manager.using(rows.db).order_by()  # noqa: SLF001 - documented
-        return list(rows.values_list(name, flat=True).distinct())
+        # At its own time, a zone may have rows that this queryset lacks.
+        rows = self._drop_filters() if self._options.takes_time else self._rows
+        # A field may turn both NULL and an empty string into ``None``.
+        return list(dict.fromkeys(rows.values_list(name, flat=True).distinct()))
+
+    def _drop_filters(self) -> QuerySet[Any]:
+        """Return the model's rows, with their zones."""
+        rows = self._rows.all()
+        if self._options.zone_field not in rows.query.annotations:
+            return self.model._base_manager.using(rows.db).order_by()  # noqa: SLF001 - documented
+        rows.query.clear_where()
+        return rows
+
+    def _filter_by_zone(self, zone: object) -> QuerySet[Any]:
+        name = self._options.zone_field
+        if not name:
+            return self._rows
+        has_zone = Q((name, zone))
+        if zone is None:  # django-timezone-field looks ``None`` up as an empty string.
+            has_zone |= Q((f"{name}__isnull", True))
+        return self._rows.filter(has_zone)
 
     def find(self, pks: Iterable[object]) -> list[Row]:
         """Return those of these rows that are in the queryset."""
@@ -97,9 +116,7 @@ class Rows:
 
     def read_zone(self, zone: object, start: Position) -> tuple[list[Row], Position | None]:
         """Return a page of the rows that have this zone, and where the next page begins."""
-        rows = self._rows
-        if self._options.zone_field:
-            rows = rows.filter(**{self._options.zone_field: zone})
+        rows = self._filter_by_zone(zone)
         if start.pk is not None:
             rows = rows.filter(pk__gt=start.pk)
         page = list(rows.order_by("pk").values_list(*self._columns)[:PAGE_SIZE])
@@ -113,6 +130,8 @@ class Rows:
         rows = self._rows.values_list(*self._columns)
         if start.pk is not None:
             # With both conditions in one query, each page would sort all rows of one date again.
+            # On SQLite, a date plus a duration equals no value without a ``Cast``, so this misses
+            # the rows of such a time that are beyond its first page.
             page = list(rows.filter(**{at: start.at}, pk__gt=start.pk).order_by("pk")[:PAGE_SIZE])
             return page, Position(start.at, page[-1][0] if len(page) == PAGE_SIZE else None)
         rows = rows.filter(**{f"{at}__lt": self._first_value_above(until)})
@@ -121,14 +140,14 @@ class Rows:
         else:
             rows = rows.filter(**{f"{at}__gt": start.at})
         page = list(rows.order_by(at, "pk")[:PAGE_SIZE])
-        return page, Position(page[-1][-1], page[-1][0]) if len(page) == PAGE_SIZE else None
+        if len(page) < PAGE_SIZE:
+            return page, None
+        return page, Position(self._to_parameter(page[-1][-1]), page[-1][0])
 
     def read_first_above(self, seconds: int, zone: object) -> int | None:
         """Return the lowest ``at`` above ``seconds`` among the rows of a zone."""
         at = self._options.at
-        rows = self._rows.filter(**{f"{at}__gte": self._first_value_above(seconds)})
-        if self._options.zone_field:
-            rows = rows.filter(**{self._options.zone_field: zone})
+        rows = self._filter_by_zone(zone).filter(**{f"{at}__gte": self._first_value_above(seconds)})
         first = rows.order_by(at).values_list(at).first()
         return None if first is None else self.seconds_of(first)
 
@@ -136,9 +155,24 @@ class Rows:
         if self.has_dates:
             return date.fromordinal(_EPOCH_DAY + seconds // SECONDS_PER_DAY + 1)
         instant = to_instant(seconds + 1, UTC)
-        if settings.USE_TZ:
+        if settings.USE_TZ and not self._has_naive_annotation:
             return instant
-        return timezone.make_naive(instant, timezone.get_default_timezone())
+        return self._to_parameter(timezone.make_naive(instant, timezone.get_default_timezone()))
+
+    @cached_property
+    def _has_naive_annotation(self) -> bool:
+        """Whether ``at`` has no zone, like the sum of a date and a time on PostgreSQL."""
+        if self.at_field is not None:
+            return False
+        at = self._options.at
+        values = self._rows.filter(**{f"{at}__isnull": False}).values_list(at, flat=True)
+        return any(timezone.is_naive(value) for value in values[:1])
+
+    def _to_parameter(self, value: datetime) -> datetime:
+        """Return what the database finds equal to this value of ``at``."""
+        if self.has_dates or not settings.USE_TZ or timezone.is_aware(value):
+            return value
+        return value.replace(tzinfo=connections[self._rows.db].timezone)
 
 
 def _check_queryset(rows: object) -> QuerySet[Any]:

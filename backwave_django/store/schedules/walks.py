@@ -9,6 +9,7 @@ again.
 import json
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from functools import cache, partial
 from typing import Final, NamedTuple
@@ -139,7 +140,8 @@ class Walk:
             zone = self._schedule.zone(value) if self._rows.has_dates else UTC
             opened = to_seconds(self._now, zone) - self._timing.shift
             if (seconds := self._rows.read_first_above(opened, value)) is not None:
-                times.append(window_of_row(seconds, self._timing, zone).opens_at)
+                with suppress(OverflowError):  # Projects write "never" as the year 9999.
+                    times.append(window_of_row(seconds, self._timing, zone).opens_at)
         return min((time for time in times if time and time > self._now), default=None)
 
     def _open_ledger(self) -> Ledger:

@@ -5,6 +5,7 @@ from typing import Any
 import pytest
 
 import backwave_django as backwave
+from backwave_django.jobs.each import querysets
 from backwave_django.store import default_store
 from backwave_django.testing import Harness
 from tests.support.rows import START, own_schedules, visit_table
@@ -16,6 +17,11 @@ __all__ = ["own_schedules", "visit_table"]
 def harness(own_schedules: None) -> Iterator[Harness]:
     with Harness(now=START, virtual_now=True) as opened:
         yield opened
+
+
+@pytest.fixture
+def small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(querysets, "PAGE_SIZE", 2)
 
 
 @pytest.fixture

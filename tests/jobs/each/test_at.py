@@ -3,11 +3,13 @@
 from datetime import UTC, date, datetime, timedelta
 
 import pytest
-from django.db.models import F
+from django.db import connection
+from django.db.models import DateField, F
+from django.db.models.functions import Cast
+from django.utils import timezone
 
 import backwave_django as backwave
 from backwave_django import operations
-from backwave_django.jobs.each import querysets
 from backwave_django.jobs.schedules import schedules
 from backwave_django.models import Job, Schedule
 from backwave_django.models.ledger import Ledger, LedgerEntry
@@ -306,8 +308,53 @@ def test_date_is_shifted_on_the_wall_clock_of_its_row(harness, note, ran):
     assert count_missed() == 0
 
 
-def test_pages_may_end_among_equal_times(harness, note, ran, monkeypatch):
-    monkeypatch.setattr(querysets, "PAGE_SIZE", 2)
+@pytest.mark.parametrize("zone", ["Asia/Tokyo", "America/New_York"])
+@pytest.mark.usefixtures("small_pages")
+def test_date_plus_a_duration_runs_at_that_time(harness, note, ran, settings, zone):
+    def each():
+        return active().annotate(due_at=F("day") + 9 * HOUR)
+
+    if connection.vendor == "sqlite":
+        pytest.skip("there, Django's sum is the text of a date, which equals no datetime")
+    settings.TIME_ZONE = zone
+    deploy(note, each=each, at="due_at", within="1 hour")
+    rows = [Visit.objects.create(day=date(2027, 3, 3)).pk for _ in range(3)]
+    due_at = each().first().due_at
+    if timezone.is_naive(due_at):  # PostgreSQL gives the sum no zone.
+        due_at = timezone.make_aware(due_at)
+    for _ in range(3):
+        harness.advance(days=1)
+    assert (sorted(ran), count_missed()) == ([(pk, due_at) for pk in rows], 0)
+
+
+def test_sum_that_is_cast_to_a_date_counts_on_the_wall_clock(harness, note, ran):
+    def each():
+        return active().annotate(last_day=Cast(F("day") + 2 * DAY, DateField()))
+
+    deploy(note, each=each, at="last_day", after="9 hours", within="1 hour", timezone=F("zone"))
+    pk = Visit.objects.create(day=START.date(), zone="Europe/Berlin").pk
+    harness.advance(days=3)
+    assert ran == [(pk, START + 2 * DAY + 8 * HOUR)]
+
+
+def test_last_day_of_the_calendar_never_comes(harness, note, ran):
+    deploy(note, at="day", after="2 days", within="1 day")
+    Visit.objects.create(day=date.max)
+    harness.advance(days=1)
+    assert not ran
+
+
+def test_schedule_that_gains_at_has_missed_nothing(harness, note):
+    deploy(backwave.job("rows.all")(lambda: None), "0 2 * * *", each=None)
+    book(30 * HOUR)
+    harness.advance(days=2)
+    deploy(note, **REMINDER)
+    harness.run_until_idle()
+    assert count_missed() == 0
+
+
+@pytest.mark.usefixtures("small_pages")
+def test_pages_may_end_among_equal_times(harness, note, ran):
     deploy(note, **REMINDER)
     booked = [book(hours * HOUR) for hours in (3, 2, 2, 2, 2, 2, 1, 4, 4)]
     harness.run_until_idle()

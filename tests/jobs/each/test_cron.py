@@ -3,7 +3,8 @@
 from datetime import timedelta
 
 import pytest
-from django.db.models import F
+from django.db.models import CharField, F, Value
+from django.db.models.functions import NullIf
 
 import backwave_django as backwave
 from backwave_django import operations
@@ -14,6 +15,7 @@ from tests.support.rows import (
     HOUR,
     START,
     Visit,
+    active,
     count_missed,
     deploy,
     list_cancel_reasons,
@@ -36,6 +38,76 @@ def test_each_row_runs_in_its_own_zone(harness, note, ran):
     harness.advance(days=8)
     week = [(tokyo, HOUR), (plain, 10 * HOUR), (york, 15 * HOUR)]
     assert ran == [(pk, START + days * DAY + at) for days in (0, 7) for pk, at in week]
+
+
+class ZoneField(CharField):
+    """Stores ``None`` as an empty string, as django-timezone-field does."""
+
+    def from_db_value(self, value, _expression, _connection):
+        return value or None
+
+    def get_prep_value(self, value):
+        return value or ""
+
+
+def test_row_without_a_zone_runs_whether_its_field_is_null_or_empty(harness, note, ran):
+    def each():
+        return active().annotate(own_zone=NullIf("zone", Value("null"), output_field=ZoneField()))
+
+    deploy(note, "0 10 * * *", each=each, timezone=F("own_zone"))
+    rows = [add("null"), add("")]
+    harness.advance(days=1)
+    assert sorted(ran) == [(pk, START + 10 * HOUR) for pk in rows]
+
+
+@pytest.mark.parametrize("name", ["zone", "annotated_zone"])
+def test_zone_runs_although_its_rows_are_not_those_of_the_projects_day(harness, note, ran, name):
+    def each(time):
+        return Visit.objects.filter(day=time.date()).annotate(annotated_zone=F("zone"))
+
+    deploy(note, "0 7 * * *", each=each, timezone=F(name))
+    tokyo = add("Asia/Tokyo", day=(START + 2 * DAY).date())
+    harness.advance(days=3)
+    assert ran == [(tokyo, START + 2 * DAY - 2 * HOUR)]
+
+
+@pytest.mark.usefixtures("small_pages")
+def test_reversed_queryset_has_all_its_pages(harness, note, ran):
+    deploy(note, "0 7 * * *", each=lambda: active().order_by("step").reverse())
+    rows = [add() for _ in range(5)]
+    harness.advance(days=1)
+    assert sorted(pk for pk, _at in ran) == rows
+
+
+@pytest.mark.parametrize("timezone", ["UTC", F("zone")])
+def test_schedule_that_gains_each_does_not_repeat_its_last_run(harness, note, ran, timezone):
+    deploy(backwave.job("rows.all")(lambda: None), "0 2 * * *", each=None)
+    pk = add()
+    harness.advance(hours=12)
+    deploy(note, "0 2 * * *", timezone=timezone)
+    harness.advance(days=1)
+    assert ran == [(pk, START + DAY + 2 * HOUR)]
+
+
+def test_schedule_that_gains_zones_does_not_repeat_its_last_run(note, ran):
+    with Harness(now=START) as first:
+        deploy(note, "0 6 * * MON")
+        pk = add("Europe/Berlin")
+        first.advance(hours=6)
+    with Harness(now=START + 2 * DAY) as second:  # The next walk was due on Monday.
+        deploy(note, "0 9 * * MON", timezone=F("zone"))
+        second.advance(days=6)
+    assert ran == [(pk, START + 6 * HOUR), (pk, START + 7 * DAY + 8 * HOUR)]
+
+
+def test_harness_may_begin_before_the_schedule_was_resumed(note, ran):
+    deploy(note, "0 2 * * *")
+    operations.pause_schedule("visits", actor="ada")
+    operations.resume_schedule("visits", actor="ada")
+    add()
+    with Harness(now=START - 1000 * DAY) as harness:
+        harness.advance(days=1)
+    assert len(ran) == 1
 
 
 def test_change_of_zone_repeats_no_local_time(harness, note, ran):
