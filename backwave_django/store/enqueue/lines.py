@@ -132,10 +132,15 @@ class _SameKeyEnqueuePlan(Struct):
 
     def _overwrite(self, last: LastJobWithKeyRow, job: NewJob) -> EnqueueResult:
         """Plan to give ``last`` the arguments of the debounced ``job``, and to postpone it."""
-        # The job to overwrite is either new in this batch, or already stored.
-        jobs = self.new_jobs if last.id in self.new_jobs else self.overwritten
         newer = self._with_debounced_due_time(job, first_enqueued_at=last.created_at)
-        jobs[last.id] = replace(newer, id=last.id, owner=last.owner, exemption=last.exemption)
+        newer = replace(newer, id=last.id, owner=last.owner, exemption=last.exemption)
+        if planned := self.new_jobs.get(last.id):
+            # A job that is new in this batch keeps its policy, just as a stored one does.
+            self.new_jobs[last.id] = replace(
+                newer, if_duplicate=planned.if_duplicate, debounce=planned.debounce
+            )
+        else:
+            self.overwritten[last.id] = newer
         return EnqueueResult(last.id, created=False, state=last.state, created_at=None)
 
     def _append(self, job: NewJob, *, behind: LastJobWithKeyRow | None) -> EnqueueResult:

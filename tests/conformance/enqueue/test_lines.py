@@ -73,6 +73,17 @@ def test_requeued_line_keeps_its_order(store):
     assert run_all_jobs(store) == [(1,), (2,), (3,)]
 
 
+@pytest.mark.parametrize("is_one_enqueue", [False, True])
+def test_job_that_a_debounce_has_overwritten_can_rejoin_its_line(store, is_one_enqueue):
+    jobs = [job_in_line(1), debounced_job(2)]
+    for batch in [jobs] if is_one_enqueue else [jobs[:1], jobs[1:]]:
+        store.enqueue(batch)
+    store.cancel([uid(1)], actor=ACTOR, now=T0)
+    store.enqueue([job_in_line(3)])
+    store.requeue([uid(1)], actor=ACTOR, now=T0)
+    assert run_all_jobs(store) == [(3,), (1,)]
+
+
 def test_newest_job_supersedes_the_line_and_waits_for_the_running_one(store):
     store.enqueue([job_in_line(1), job_in_line(2)])
     (running,) = claim(store)
