@@ -59,10 +59,14 @@ def _load_job_types(wire_names: set[str]) -> Iterator[str]:
     """
     for wire_name in sorted(wire_names):
         try:
-            registry.find(wire_name)
-        except Exception as error:  # The module may need what only a worker has.
+            job_type = registry.find(wire_name)
+        except (Exception, SystemExit) as error:  # The module may need what only a worker has.
             reason = f"its import failed with {type(error).__name__}: {error}"
             yield f"Retention of {wire_name}: unchanged, because {reason}"
+            continue
+        # A task that has moved has jobs under its former path, which needs the rules too.
+        if job_type is not None and job_type.retention:
+            registry.add_alias(wire_name, job_type)
 
 
 def _sync_schedules(app_config: AppConfig, using: str) -> Iterator[str]:

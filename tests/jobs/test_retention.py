@@ -38,8 +38,8 @@ def run_worker():
     call_command("runpumps", "--drain", verbosity=0)
 
 
-def finish(name="keep.bill", *, age):
-    return JobFactory(wire_name=name, state="succeeded", terminal_at=timezone.now() - age)
+def finish(name="keep.bill", *, age, **fields):
+    return JobFactory(wire_name=name, state="succeeded", terminal_at=timezone.now() - age, **fields)
 
 
 def count_after_purge():
@@ -92,23 +92,50 @@ def test_settings_merge_by_state_and_a_wildcard_only_fills_gaps(settings):
     bill = deploy("keep.bill", retention={"SUCCEEDED": None, "QUARANTINED": None})
     expected = {"succeeded": None, "quarantined": DAY, "expired": HOUR, "cancelled": HOUR}
     assert bill.retention == expected
-    assert deploy("keep.bill", unique="k", if_duplicate="reject").retention == {"quarantined": DAY}
 
 
+def deploy_with_settings(settings, periods_by_key, **options):
+    entries = {key: {"retention": periods} for key, periods in periods_by_key.items()}
+    books = {"QUEUES": ["books"], "RETENTION": {"SUCCEEDED": "200 days"}}
+    settings.BACKWAVE = {"JOB_OPTIONS": entries, "GROUPS": {"default": {}, "books": books}}
+    deploy("keep.bill", unique="k", **options)
+
+
+@commits
 @pytest.mark.parametrize(
-    ("options", "applies"),
+    ("options", "is_kept"),
     [
-        *(({"if_duplicate": each}, True) for each in ("allow", "replace", "wait", "supersede")),
-        ({"debounce": 5}, True),
-        ({"if_duplicate": "allow_after_failure"}, False),
-        ({"if_duplicate": "reject_after_failure"}, False),
-        ({"if_duplicate": "reject"}, False),
+        *(({"if_duplicate": each}, False) for each in ("allow", "replace", "wait", "supersede")),
+        ({"debounce": 5}, False),
+        ({"if_duplicate": "allow_after_failure"}, True),
+        ({"if_duplicate": "reject_after_failure"}, True),
+        ({"if_duplicate": "reject"}, True),
     ],
 )
-def test_wildcard_skips_only_the_types_whose_finished_jobs_block_a_key(settings, options, applies):
-    settings.BACKWAVE = {"JOB_OPTIONS": {"keep.*": {"retention": LONG}}}
-    bill = deploy("keep.bill", unique="k", **options)
-    assert bill.retention == ({"succeeded": 3650 * DAY} if applies else {})
+def test_wildcard_does_not_shorten_the_time_that_a_key_blocks(settings, options, is_kept):
+    deploy_with_settings(settings, {"keep.*": SHORT}, **options)
+    finish(age=DAY)
+    assert count_after_purge() == is_kept
+
+
+@commits
+def test_exact_name_shortens_the_time_that_a_key_blocks(settings):
+    deploy_with_settings(settings, {"keep.*": LONG, "keep.bill": SHORT}, if_duplicate="reject")
+    finish(age=DAY)
+    assert count_after_purge() == 0
+
+
+@commits
+def test_type_that_blocks_a_key_gets_the_longer_of_wildcard_and_group(settings, admin_client):
+    deploy_with_settings(settings, {"keep.*": {"SUCCEEDED": "90 days"}}, if_duplicate="reject")
+    kept = {finish(age=80 * DAY), finish(age=100 * DAY, queue="books")}
+    finish(age=100 * DAY)
+    assert migrate() == ["Retention of keep.bill, SUCCEEDED: set to at least 90 days"]
+    page = admin_client.get(reverse("admin:backwave_jobtype_change", args=["keep.bill"]))
+    assert "at least 90 days" in page.text
+    deploy()
+    count_after_purge()
+    assert set(Job.objects.all()) == kept
 
 
 @commits
@@ -239,13 +266,24 @@ def test_migrate_protects_the_jobs_of_a_late_task_that_no_worker_has_run_since(
 
 
 @commits
-def test_late_task_that_cannot_be_imported_keeps_its_period(late_task, tmp_path):
+def test_migrate_protects_the_jobs_of_a_task_that_has_moved(late_task, tmp_path):
+    (tmp_path / "keep_former.py").write_text("from keep_late import bill")
+    finish("keep_former.bill", age=100 * DAY)
+    migrate()
+    del sys.modules["keep_former"]
+    deploy()
+    assert count_after_purge() == 1
+
+
+@commits
+@pytest.mark.parametrize("error", ["OSError", "SystemExit"])
+def test_late_task_that_cannot_be_imported_keeps_its_period(late_task, tmp_path, error):
     finish(late_task, age=100 * DAY)
     migrate()
     deploy()
     sys.modules.pop("keep_late", None)
-    (tmp_path / "keep_late.py").write_text("raise OSError('no GPU')")
-    reason = "unchanged, because its import failed with OSError: no GPU"
+    (tmp_path / "keep_late.py").write_text(f"raise {error}('no GPU')")
+    reason = f"unchanged, because its import failed with {error}: no GPU"
     assert migrate() == [f"Retention of {late_task}: {reason}"]
     assert count_after_purge() == 1
 

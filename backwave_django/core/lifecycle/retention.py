@@ -5,17 +5,28 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Final, Self
 
+from backwave_django.core.durations import format_exact_duration
 from backwave_django.core.settings.fields import SettingsSection, get_declared_settings, setting
 from backwave_django.core.settings.validators import allow_none, duration_validator
 
 #: The periods that one job type sets, by state. ``None`` keeps those jobs forever.
-type TypePeriods = Mapping[str, timedelta | None]
+type TypePeriods = Mapping[str, timedelta | MinimumPeriod | None]
 #: The periods of each job name and alias that a process knows, including those that set none.
 type DeclaredPeriods = Mapping[str, TypePeriods]
 
 WEEK: Final = timedelta(days=7)
 MONTH: Final = timedelta(days=30)
 _validate_max_age: Final = allow_none(duration_validator())
+
+
+@dataclass(frozen=True)
+class MinimumPeriod:
+    """A type's period that gives way to a longer one of the job's group or project."""
+
+    period: timedelta
+
+    def __str__(self) -> str:
+        return f"at least {format_exact_duration(self.period)}"
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -16,7 +16,12 @@ from typing import Final, NamedTuple
 from msgspec import Struct
 
 from backwave_django.core.durations import ZERO
-from backwave_django.core.lifecycle.retention import DeclaredPeriods, Retention, longer_period
+from backwave_django.core.lifecycle.retention import (
+    DeclaredPeriods,
+    MinimumPeriod,
+    Retention,
+    longer_period,
+)
 
 
 class TypeRule(NamedTuple):
@@ -151,5 +156,11 @@ def _list_declared_rules(
     rules = {each.key: NO_PERIOD for each in stored if each.key.wire_name in declared}
     for wire_name, periods in declared.items():
         for state, period in periods.items():
-            rules[RuleKey(wire_name, state)] = TypeRule(period)
+            rules[RuleKey(wire_name, state)] = _to_rule(period)
     return rules
+
+
+def _to_rule(declared: timedelta | MinimumPeriod | None) -> TypeRule:
+    if isinstance(declared, MinimumPeriod):
+        return TypeRule(declared.period, is_minimum=True)
+    return TypeRule(declared)

@@ -5,7 +5,7 @@ from typing import Any, Final
 
 from backwave_django.core.errors import InvalidOption
 from backwave_django.core.lifecycle.job import IfDuplicate
-from backwave_django.core.lifecycle.retention import JobRetention, TypePeriods
+from backwave_django.core.lifecycle.retention import JobRetention, MinimumPeriod, TypePeriods
 from backwave_django.core.settings.fields import get_declared_settings
 from backwave_django.core.settings.validators import choice_validator, validate_dict_keys
 from backwave_django.jobs.declare.job_type import Declaration
@@ -33,13 +33,17 @@ def check_retention(value: object, name: str) -> TypePeriods:
 
 
 def narrow_wildcard_retention(options: dict[str, Any], declared: Declaration) -> None:
-    """Remove the periods from a wildcard's ``options`` that must not apply to a job type.
+    """Limit the periods in a wildcard's ``options`` to what may apply to a job type.
 
-    A wildcard must not cut a period that the code has chosen. Nor may it change how long a unique
-    key blocks duplicates.
+    A wildcard must not cut a period that the code has chosen. Nor may it shorten the time in which
+    a unique key blocks duplicates.
     """
     periods = options.pop("retention")
     open_periods = {state: periods[state] for state in periods if state not in declared.retention}
-    blocks_key = declared.unique is not None and declared.unique.if_duplicate in _BLOCKING_POLICIES
-    if open_periods and not blocks_key:
+    if declared.unique is not None and declared.unique.if_duplicate in _BLOCKING_POLICIES:
+        open_periods = {
+            state: None if period is None else MinimumPeriod(period)
+            for state, period in open_periods.items()
+        }
+    if open_periods:
         options["retention"] = open_periods

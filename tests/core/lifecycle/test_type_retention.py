@@ -1,6 +1,6 @@
 from datetime import timedelta
 
-from backwave_django.core.lifecycle.retention import JobRetention, Retention
+from backwave_django.core.lifecycle.retention import JobRetention, MinimumPeriod, Retention
 from backwave_django.core.lifecycle.type_retention import build_job_periods
 
 DAY = timedelta(days=1)
@@ -25,3 +25,11 @@ def test_types_are_kept_longer_than_the_project_says():
 def test_one_group_with_a_shorter_period_is_enough():
     settings = Retention().with_group_overrides([(["mail"], JobRetention(succeeded=DAY))])
     assert list_kept_longer(settings) == ["forever", "longer", "same"]
+
+
+def test_minimum_gives_way_to_a_longer_period_of_the_group():
+    settings = Retention().with_group_overrides([(["books"], JobRetention(succeeded=99 * DAY))])
+    periods = build_job_periods(settings, (), {"bill": {"succeeded": MinimumPeriod(30 * DAY)}})
+    assert periods.get_period("succeeded", queue="default", wire_name="bill") == 30 * DAY
+    assert periods.get_period("succeeded", queue="books", wire_name="bill") == 99 * DAY
+    assert str(MinimumPeriod(30 * DAY)) == "at least 30 days"
