@@ -145,6 +145,17 @@ def test_jobs_that_are_linked_with_others_are_refused(harness):
     assert_unchanged(correct(step), "refused", "a step of a workflow")
 
 
+def test_observer_that_has_saved_nothing_needs_no_confirmation():
+    @backwave.on_outcome("dead_lettered", jobs=export)
+    @backwave.job("support.tell", retry=backwave.Retry(max_attempts=1))
+    def tell(event, to=TYPO):
+        deliver(to)
+
+    fail()
+    (observer,) = backwave.find_jobs(type=tell.wire_name)
+    assert correct(observer).result == "done"
+
+
 @pytest.mark.parametrize("at_most_once", [False, True])
 def test_repeating_work_needs_a_confirmation(harness, at_most_once):
     @backwave.job("support.paid", at_most_once=at_most_once)

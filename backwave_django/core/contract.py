@@ -560,6 +560,7 @@ class Store(Protocol):
         - gets a workflow of its own if the job has one. Its other steps are the original jobs.
         - is a part of the jobs that gathered the original, but they do not wait for it.
         - keeps, with ``from_step``, the earlier steps, their events and the number of runs.
+        - keeps an observer's checkpoint for the job that it observes.
 
         Under ``wait``, the copy joins the line. Otherwise, the result is ``conflict`` if an
         unfinished job keeps the key. It is ``refused`` if:

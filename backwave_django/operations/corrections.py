@@ -22,11 +22,7 @@ from backwave_django.core.errors import (
     UndecodablePayload,
     WrongArguments,
 )
-from backwave_django.core.lifecycle.checkpoints import (
-    ValueKind,
-    checkpoint_kind,
-    is_piece_of_arguments,
-)
+from backwave_django.core.lifecycle.checkpoints import ValueKind, checkpoint_kind
 from backwave_django.core.lifecycle.items import ItemRecord
 from backwave_django.core.lifecycle.job import IfDuplicate, NewJob
 from backwave_django.core.lifecycle.owners import Exemption
@@ -151,8 +147,8 @@ def _check_no_work_is_repeated(job: Job) -> None:
 def may_repeat_work(job: Job) -> bool:
     """Return whether a job has saved progress, or has started with ``at_most_once``."""
     for row in default_store().read_checkpoints(job_id=job.pk):
-        is_event = checkpoint_kind(row.name) is ValueKind.EVENT
-        if not (row.is_from_outside and (is_event or is_piece_of_arguments(row.name))):
+        is_sent_event = row.is_from_outside and checkpoint_kind(row.name) is ValueKind.EVENT
+        if not (is_sent_event or row.is_from_enqueue):
             return True
     return bool(find_started_at_most_once([job.pk]))
 

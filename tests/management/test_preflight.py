@@ -10,6 +10,7 @@ from django.utils import timezone
 import backwave_django as backwave
 from backwave_django.jobs.declare.registry import registry
 from backwave_django.models import Checkpoint, Job
+from backwave_django.testing import Harness
 from tests.support.factories import T0, JobFactory, ScheduleFactory
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -84,6 +85,24 @@ def test_ended_jobs_are_nobodys_concern():
     Job.objects.filter(pk=ended.id).update(wire_name="preflight.gone")
     assert registry.find("preflight.gone") is None
     assert preflight()[1] == 0
+
+
+def test_waiting_observer_passes():
+    backwave.on_outcome("cancelled", jobs=charge)(backwave.job("preflight.tell")(lambda _e: None))
+    charge.enqueue(7, "EUR").cancel(actor="test")
+    assert preflight() == (["This code can run the 1 waiting job and all schedules."], 0)
+
+
+def test_job_that_has_saved_a_handle_passes():
+    @backwave.job("preflight.order")
+    def order(ctx=backwave.context()):
+        ctx.remember("charge", lambda: charge.enqueue(7, "EUR"))
+        ctx.wait_for("delivery", timeout="1 day")
+
+    with Harness() as harness:
+        order.enqueue()
+        harness.run_until_idle()
+        assert preflight() == (["This code can run the 1 waiting job and all schedules."], 0)
 
 
 @charge.upcast_position(from_version=2)

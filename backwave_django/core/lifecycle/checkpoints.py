@@ -106,6 +106,11 @@ def handle_key(job_id: object) -> str:
     return f"{ValueKind.INPUT}handle {job_id}"
 
 
+def is_handle_key(name: str) -> bool:
+    """Return whether a checkpoint has a ``handle_key``. Its value is then a bare ID, not JSON."""
+    return name.startswith(handle_key(""))
+
+
 class ReplayMarker(StrEnum):
     """A kind of checkpoint that a replay of the job needs, besides the results of its steps.
 
@@ -361,6 +366,12 @@ class StoredCheckpoint(NamedTuple):
     def is_from_outside(self) -> bool:
         """Whether no attempt has saved it, as with an event or an oversized argument."""
         return self.run == 0
+
+    @property
+    def is_from_enqueue(self) -> bool:
+        """Whether the job began with it, as with an oversized argument or an observer's handle."""
+        name = self.name
+        return self.is_from_outside and (is_piece_of_arguments(name) or is_handle_key(name))
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}(name={self.name!r}, saves={self.saves})"

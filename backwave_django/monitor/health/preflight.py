@@ -16,6 +16,7 @@ from backwave_django.core.lifecycle.checkpoints import (
     ReplayMarker,
     ValueKind,
     checkpoint_kind,
+    is_handle_key,
 )
 from backwave_django.core.lifecycle.job import to_job_type_version
 from backwave_django.core.lifecycle.states import JobState
@@ -161,6 +162,8 @@ def _explain_why_unrunnable(
     for name in get_typed_arguments(job_type).find_plain(*arguments):
         warn_once(_PLAIN_ARGUMENT_WARNING, call.wire_name, name)
     for checkpoint in checkpoints:
+        if is_handle_key(checkpoint.name):  # Only the purge reads it.
+            continue
         kind = checkpoint_kind(checkpoint.name)
         is_position = kind is ValueKind.POSITION
         version = to_job_type_version(checkpoint.version)

@@ -23,7 +23,6 @@ from backwave_django.core.lifecycle.checkpoints import (
     checkpoint_kind,
     checkpoints_to_delete_from_step,
     event_key,
-    is_piece_of_arguments,
 )
 from backwave_django.core.lifecycle.job import (
     NEWEST_WINS_POLICIES,
@@ -241,11 +240,11 @@ def copy_checkpoints(session: Session, job_id: UUID, *, to: UUID, from_step: str
 def _select_kept_checkpoints(
     saved: Sequence[StoredCheckpoint], from_step: str | None
 ) -> list[StoredCheckpoint]:
-    """Return a job's oversized arguments, and its steps and events before ``from_step``."""
+    """Return what a job was enqueued with, and its steps and events before ``from_step``."""
     if from_step is None:
         # The other rows from outside are about the old job's work, such as its events, or who has
         # received its email. The copy starts afresh, so it must not see them.
-        return [row for row in saved if row.is_from_outside and is_piece_of_arguments(row.name)]
+        return [row for row in saved if row.is_from_enqueue]
     # The copy lacks the same steps that a requeue from ``from_step`` would delete.
     first_dropped_id, dropped_names = checkpoints_to_delete_from_step(from_step, saved)
     kept = [

@@ -329,3 +329,16 @@ def test_observed_job_stays_until_its_observer_has_run(watched: Watched, is_canc
     store.report([succeeded(alert)], now=later)
     store.purge(limit=10, now=later + 2 * DAY)
     assert uid(1) not in subject.observe().jobs
+
+
+def test_observed_job_stays_for_a_rerun_of_its_observer(watched: Watched) -> None:
+    subject, _watch = watched(JobState.SUCCEEDED)
+    store = subject.store
+    store.enqueue([new_job(1)])
+    run(store, succeeded)
+    later = T0 + 100 * DAY
+    (alert,) = store.claim(claim_request("alerts"), now=later).jobs
+    store.report([succeeded(alert)], now=later)
+    store.rerun([alert.job_id], new_id=lambda: uid(2), actor=ACTOR, now=later)
+    store.purge(limit=10, now=later)
+    assert uid(1) in subject.observe().jobs

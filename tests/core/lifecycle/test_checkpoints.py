@@ -96,6 +96,8 @@ def test_checkpoint_without_a_run_is_from_outside(run, is_from_outside):
         id=1, name="a", value="1", size=1, version=1, saves=1, run=run, saved_at=T0
     )
     assert checkpoint.is_from_outside is is_from_outside
+    assert checkpoint._replace(name=handle_key(7)).is_from_enqueue is is_from_outside
+    assert not checkpoint._replace(name=event_key("paid")).is_from_enqueue
 
 
 def test_progress_of_a_job_function_that_has_ended_changes_nothing():

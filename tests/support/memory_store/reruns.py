@@ -4,7 +4,12 @@ import json
 from copy import replace
 
 from backwave_django.core.actions import ActionResult
-from backwave_django.core.lifecycle.checkpoints import WAITING_CHECKPOINT, ValueKind, WaitKind
+from backwave_django.core.lifecycle.checkpoints import (
+    WAITING_CHECKPOINT,
+    ValueKind,
+    WaitKind,
+    is_handle_key,
+)
 from backwave_django.core.lifecycle.job import NEWEST_WINS_POLICIES, IfDuplicate
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState, describe_state
 from backwave_django.jobs.tags import RERUN_OF_TAG
@@ -37,6 +42,8 @@ def rerun(tables, job, *, from_step, new_id, is_bulk, now):
     _copy_memberships(tables, job, copy)
     if from_step is not None:
         _copy_earlier_steps(tables, job, copy, from_step)
+    else:
+        _copy_handle_of_observed_job(tables, job, copy)
     return ActionResult.DONE, "", copy.id
 
 
@@ -84,6 +91,12 @@ def _copy_memberships(tables, job, copy):
     for edge in tables.children.get(job.id, {}).values():
         if edge.kind == "gather":
             tables.add_edge(replace(edge, parent=copy.id, settled=True))
+
+
+def _copy_handle_of_observed_job(tables, job, copy):
+    for name, row in tables.checkpoints.get(job.id, {}).items():
+        if row.run == 0 and is_handle_key(name):
+            tables.checkpoints[copy.id] = {name: replace(row)}
 
 
 def _copy_earlier_steps(tables, job, copy, from_step):

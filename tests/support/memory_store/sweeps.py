@@ -8,7 +8,7 @@ from uuid import UUID
 
 from backwave_django.core.bounds import HOLD_AND_RESERVATION_RETENTION, PURGE_INTERVAL
 from backwave_django.core.contract import SweepResult
-from backwave_django.core.lifecycle.checkpoints import handle_key
+from backwave_django.core.lifecycle.checkpoints import is_handle_key
 from backwave_django.core.lifecycle.dependencies import has_parent_ended
 from backwave_django.core.lifecycle.interruptions import (
     LEASE_GONE_FAILURE,
@@ -246,7 +246,7 @@ def _find_jobs_still_needed(tables: Tables, periods: JobPeriods, *, now: datetim
 
 def _list_saved_handles(tables: Tables, job_id: UUID) -> set[UUID]:
     saved = tables.checkpoints[job_id].items()
-    return {UUID(row.checkpoint.value) for name, row in saved if name.startswith(handle_key(""))}
+    return {UUID(row.checkpoint.value) for name, row in saved if is_handle_key(name)}
 
 
 def delete_jobs(tables: Tables, job_ids: Sequence[UUID]) -> None:
