@@ -112,7 +112,7 @@ def decode_leased_job(fields: list[Any]) -> LeasedJob:
 
 def encode_end_event(event: e.AttemptEnded) -> dict[str, object]:
     """Return the event that ended an attempt as a dict, to send it to the pump as JSON."""
-    fields: dict[str, object] = to_builtins(event)
+    fields: dict[str, object] = to_builtins(event, enc_hook=_to_json_value)
     return fields
 
 
@@ -126,6 +126,9 @@ def decode_end_event(fields: Mapping[str, Any]) -> e.AttemptEnded | None:
 
 
 def _to_json_value(value: object) -> object:
+    """Convert what JSON lacks, and the subclasses that msgspec refuses, such as ``SafeString``."""
+    if isinstance(value, str):
+        return str.__str__(value)
     if isinstance(value, timedelta):
         return value.total_seconds()
     return value.isoformat() if isinstance(value, datetime) else str(value)

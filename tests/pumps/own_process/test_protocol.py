@@ -4,6 +4,7 @@ from typing import get_args
 from uuid import UUID
 
 import pytest
+from django.utils.safestring import mark_safe
 
 from backwave_django.core.driver import events as e
 from backwave_django.core.lifecycle.outcomes import Failure, UnroutableReason
@@ -26,10 +27,23 @@ VALUES = {
 }
 
 
+class Duration(timedelta):
+    """Like the durations of Pendulum and pandas."""
+
+
+SUBCLASSES = VALUES | {
+    "failure": Failure("KeyError", mark_safe("Zoë")),
+    "delay": Duration(seconds=1.5),
+    "holds": (HoldRequest(mark_safe("vendor"), Duration(days=400)),),
+}
+
+
 @pytest.mark.parametrize("kind", get_args(e.AttemptEnded))
-@pytest.mark.parametrize("extra", [{}, {"unknown": 1}])
-def test_each_end_of_an_attempt_reaches_the_pump(kind, extra):
-    event = kind(**{name: VALUES[name] for name in kind.__struct_fields__ if name in VALUES})
+@pytest.mark.parametrize(
+    ("values", "extra"), [(VALUES, {}), (VALUES, {"unknown": 1}), (SUBCLASSES, {})]
+)
+def test_each_end_of_an_attempt_reaches_the_pump(kind, values, extra):
+    event = kind(**{name: values[name] for name in kind.__struct_fields__ if name in values})
     process, pump = socket.socketpair()
     with process, pump:
         Channel(process).send(event=encode_end_event(event) | extra)
