@@ -4,6 +4,7 @@ from html import unescape
 
 import pytest
 from django.contrib import admin
+from django.contrib.admin.options import ActionLocation
 from django.contrib.auth.models import Permission, User
 from django.urls import reverse
 
@@ -130,6 +131,23 @@ def test_each_action_needs_its_own_permission(login_with, ann, permission, allow
             assert client.post(action_url(ann, action), values).status_code == 403
             client.post(CUSTOMERS, {**values, "action": f"{action}-owner"})
     assert operations.owner_status(ann) == "open"
+
+
+def test_base_that_passes_its_keywords_on_keeps_the_actions_of_its_form(rf, admin_user):
+    @admin.action(location=ActionLocation.CHANGE_FORM)
+    def greet(model_admin, request, rows): ...
+
+    class Wrapper(admin.ModelAdmin):
+        def get_actions(self, request, **kwargs):
+            return super().get_actions(request, **kwargs)
+
+    class CustomerAdmin(BackwaveOwnerAdminMixin, Wrapper):
+        actions = (greet,)
+
+    request = rf.get(CUSTOMERS)
+    request.user = admin_user
+    model_admin = CustomerAdmin(Customer, admin.site)
+    assert list(model_admin.get_actions(request, ActionLocation.CHANGE_FORM)) == ["greet"]
 
 
 @pytest.mark.filterwarnings("ignore:Overriding get_actions")

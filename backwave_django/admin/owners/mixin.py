@@ -1,6 +1,5 @@
 """The mixin for the admin of a model whose rows own jobs."""
 
-import inspect
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
@@ -10,6 +9,7 @@ from django.db.models import Model, QuerySet
 from django.http import HttpRequest, HttpResponse
 from django.template.response import TemplateResponse
 from django.urls import URLPattern, path
+from django.utils.inspect import func_accepts_kwargs, func_supports_parameter
 from django.utils.translation import gettext_lazy
 
 from backwave_django.admin.base.permissions import has_perm
@@ -83,7 +83,8 @@ class BackwaveOwnerAdminMixin(_Base):
         """Return the admin's own actions, and those on owners that the user may take."""
         get_own_actions: Callable[..., dict[str, Any]] = super().get_actions
         # Django still allows an override without this parameter, which has no actions on forms.
-        takes_location = "action_location" in inspect.signature(get_own_actions).parameters
+        names_location = func_supports_parameter(get_own_actions, "action_location")
+        takes_location = names_location or func_accepts_kwargs(get_own_actions)
         location = {"action_location": action_location} if takes_location else {}
         if action_location != ActionLocation.CHANGE_LIST:
             return get_own_actions(request, **location) if takes_location else {}
