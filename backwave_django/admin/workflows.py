@@ -35,7 +35,6 @@ from backwave_django.admin.display import cells
 from backwave_django.conf import get_config
 from backwave_django.core.actions import ActionResult, WorkflowAnswer
 from backwave_django.core.celery_names import readable_job_name
-from backwave_django.core.lifecycle.progress import percent_from_counts
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, JobState
 from backwave_django.core.lifecycle.workflow_seals import find_restart_refusal, find_retry_refusal
 from backwave_django.core.lifecycle.workflows import (
@@ -59,6 +58,7 @@ lazy from backwave_django.admin.jobs.action_warnings import (
 )
 lazy from backwave_django.admin.jobs.selection import MAX_LISTED
 lazy from backwave_django.admin.workflow_jobs import build_job_list_context
+lazy from backwave_django.core.lifecycle.progress import percent_from_counts
 lazy from backwave_django.jobs.records import WorkflowRecord
 
 #: How many of a cancelled workflow's unfinished parts its page names.

@@ -40,7 +40,6 @@ from backwave_django.jobs.schedule_arguments import (
     validate_catch_up,
     validate_schedule_name,
 )
-from backwave_django.jobs.schedule_options import mark_inherited_options
 from backwave_django.jobs.tags import causing_observers
 from backwave_django.jobs.tasks.adapter import task_to_job_type
 from backwave_django.jobs.validators import check_key, get_timezone_name
@@ -48,6 +47,7 @@ from backwave_django.logs import SafeLogger
 lazy from backwave_django.jobs.each.declaration import RowSchedule
 lazy from backwave_django.jobs.each.options import parse_row_options
 lazy from backwave_django.jobs.each.walk_type import WalkType, build_walk_spec
+lazy from backwave_django.jobs.schedule_options import mark_inherited_options
 
 logger = SafeLogger("backwave")
 

@@ -11,16 +11,17 @@ the database's time. Jobs that an action makes due are due at that time.
 The API reference lists the functions for applications. The others serve the admin and the commands.
 """
 
-lazy from backwave_django.operations.arguments import STATES, actor_for
-lazy from backwave_django.operations.bulk import (
+# These imports are not lazy, because a mock with this module as its spec would lack their names.
+from backwave_django.operations.arguments import STATES, actor_for
+from backwave_django.operations.bulk import (
     find_parts,
     on_jobs,
     redact_conditions,
     tally,
     target_states,
 )
-lazy from backwave_django.operations.events import end_wait, send_event
-lazy from backwave_django.operations.jobs import (
+from backwave_django.operations.events import end_wait, send_event
+from backwave_django.operations.jobs import (
     Jobs,
     cancel,
     correct,
@@ -29,19 +30,19 @@ lazy from backwave_django.operations.jobs import (
     requeue,
     run_now,
 )
-lazy from backwave_django.operations.limits import (
+from backwave_django.operations.limits import (
     lift_hold,
     open_queue,
     set_limit,
 )
-lazy from backwave_django.operations.manual_runs import run_job_type
-lazy from backwave_django.operations.owners import (
+from backwave_django.operations.manual_runs import run_job_type
+from backwave_django.operations.owners import (
     close_owner,
     erase_owner,
     owner_status,
     reopen_owner,
 )
-lazy from backwave_django.operations.pauses import (
+from backwave_django.operations.pauses import (
     pause,
     pause_all,
     pause_job_type,
@@ -49,7 +50,7 @@ lazy from backwave_django.operations.pauses import (
     resume_all,
     resume_job_type,
 )
-lazy from backwave_django.operations.requeues import (
+from backwave_django.operations.requeues import (
     count_dependents,
     dependents_of,
     find_outdated,
@@ -57,7 +58,7 @@ lazy from backwave_django.operations.requeues import (
     find_repeats,
     left_out,
 )
-lazy from backwave_django.operations.schedules import (
+from backwave_django.operations.schedules import (
     acknowledge_schedule,
     delete_schedule,
     pause_schedule,
@@ -65,15 +66,15 @@ lazy from backwave_django.operations.schedules import (
     save_schedule,
     trigger_schedule,
 )
-lazy from backwave_django.operations.upkeep import (
+from backwave_django.operations.upkeep import (
     acknowledge_failure,
     adopt,
     drain,
     purge,
     purge_steps,
 )
-lazy from backwave_django.operations.walks import run_walk
-lazy from backwave_django.operations.workflows import (
+from backwave_django.operations.walks import run_walk
+from backwave_django.operations.workflows import (
     cancel_workflow,
     restart_workflow,
     retry_workflow,

@@ -1,10 +1,10 @@
 """The work of a walk's job; see ``store.schedules.walks``."""
 
-from backwave_django.core.schedules.row_runs import RowRun
 from backwave_django.jobs.runtime.context import JobContext
 from backwave_django.jobs.schedules import schedules
 from backwave_django.store import default_store
-from backwave_django.store.schedules.walks import Walk, read_schedule, replace_stand_in
+lazy from backwave_django.core.schedules.row_runs import RowRun
+lazy from backwave_django.store.schedules.walks import Walk, read_schedule, replace_stand_in
 
 
 def run_walk(name: str, ctx: JobContext, *, row: str | None, run: str | None) -> object:

@@ -89,6 +89,21 @@ def test_freezing_loads_none_of_our_modules():
     assert result.stdout.split() == []
 
 
+MOCK_AFTER_FREEZE = f"""{FREEZE_AFTER_STARTUP}
+from unittest.mock import create_autospec
+from backwave_django import operations
+mocked = create_autospec(operations)
+print(*[name for name in operations.__all__ if not hasattr(mocked, name)])
+"""
+
+
+@pytest.mark.slow
+def test_mock_of_operations_has_all_functions_after_a_frozen_test():
+    command = [sys.executable, "-c", MOCK_AFTER_FREEZE]
+    result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True)
+    assert result.stdout.split() == []
+
+
 def test_command_converts_a_date_that_is_annotated_while_the_time_is_frozen():
     with freeze_time("2027-01-05"), Harness(schedules=False) as harness:
 

@@ -31,7 +31,6 @@ from backwave_django.admin.base.actions import (
 )
 from backwave_django.admin.base.conflicts import newest_audit_log_id
 from backwave_django.admin.base.permissions import APP_LABEL, can_view_sensitive_data, has_perm
-from backwave_django.admin.base.search import guess_filter_for_term, save_search_term
 from backwave_django.admin.display import cells
 from backwave_django.admin.jobs.actions import ACTIONS
 from backwave_django.admin.jobs.corrections import CORRECT
@@ -42,6 +41,7 @@ from backwave_django.jobs.ids import parse_id_or_none
 from backwave_django.models import Job
 from backwave_django.store.sql.time_limits import StatementTimeout
 lazy from backwave_django.admin.base.changelist import KeysetChangeList
+lazy from backwave_django.admin.base.search import guess_filter_for_term, save_search_term
 lazy from backwave_django.admin.jobs import detail
 lazy from backwave_django.admin.jobs.changelist import JobChangeList
 lazy from backwave_django.admin.jobs.detail import JobPageBuilder

@@ -21,11 +21,11 @@ from backwave_django.admin.base.actions import (
 from backwave_django.admin.base.conflicts import describe_conflict, filter_changes
 from backwave_django.core.errors import InvalidOption, UndecodablePayload
 from backwave_django.core.strings import strip_invisible
-from backwave_django.jobs.payload.documents import read_json
 from backwave_django.jobs.payload.values import decode_value
 lazy from backwave_django.admin.jobs.detail import render_step_result
 lazy from backwave_django.admin.jobs.selection import MAX_NAMED, JobSelection
 lazy from backwave_django.core.lifecycle.checkpoints import WaitKind
+lazy from backwave_django.jobs.payload.documents import read_json
 lazy from backwave_django.monitor.redaction import collect_secrets
 
 

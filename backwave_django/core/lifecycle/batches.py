@@ -18,8 +18,8 @@ from functools import lru_cache
 from math import isqrt
 from typing import Final, NamedTuple, Self
 
-from backwave_django.core.lifecycle.crashes import LOSSES_BEFORE_RUNNING_ALONE
 from backwave_django.core.lifecycle.job import IfDuplicate, LeasedJob
+lazy from backwave_django.core.lifecycle.crashes import LOSSES_BEFORE_RUNNING_ALONE
 
 MAX_BATCH_ITEMS: Final = 1_000
 MAX_BATCH_WAIT: Final = timedelta(hours=1)

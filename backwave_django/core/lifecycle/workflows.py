@@ -12,9 +12,12 @@ from uuid import UUID
 
 from msgspec import Struct, field
 
-from backwave_django.core.lifecycle.dependencies import is_dependency_failed, sort_parents_first
 from backwave_django.core.lifecycle.job import EdgeMode
 from backwave_django.core.lifecycle.states import TERMINAL_JOB_STATES, Cause, JobState
+lazy from backwave_django.core.lifecycle.dependencies import (
+    is_dependency_failed,
+    sort_parents_first,
+)
 
 #: An operator can requeue a few jobs as a trial. A job of this type then requeues the rest. If a
 #: failure cancels that job, requeuing the failed job does not bring it back.
