@@ -4,6 +4,7 @@ from backwave_django.store import (
     checkpoints,
     dismissals,
     environment,
+    item_records,
     job_locks,
     kept_slots,
     parts,
@@ -101,6 +102,7 @@ class DatabaseStore(Session):
     add_attempt_counts = translate_errors(attempt_counts.add_attempt_counts)
     write_unlocked_celery_results = translate_errors(celery_values.write_unlocked_celery_results)
     take_write_lock = translate_errors(job_locks.take_write_lock)
+    save_records_of_leases = translate_errors(item_records.save_records_of_leases)
     lock_jobs = translate_errors(job_locks.lock_jobs)
     read_dismissals = translate_errors(dismissals.read_dismissals)
     enqueue_correction = translate_errors(dismiss.enqueue_correction)

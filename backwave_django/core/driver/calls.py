@@ -13,6 +13,7 @@ from msgspec import Struct, field
 from backwave_django.core.driver import events as e
 from backwave_django.core.driver.call_outcomes import CallJudge
 from backwave_django.core.driver.commands import EndedCall
+from backwave_django.core.lifecycle.items import LeasedRecord
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.leases import LeaseRenewal, RenewalStatus
 from backwave_django.core.lifecycle.outcomes import Outcome, OutcomeKind
@@ -93,6 +94,19 @@ class HeldCalls:
         """Note the items that a function has done so far."""
         if call := self._calls.get(lease_id):
             call.interim_report = report
+
+    def list_interim_records(self, lease_ids: Iterable[UUID]) -> list[LeasedRecord]:
+        """Return the record of each job's items so far, for the calls that these leases lead."""
+        records = []
+        for call in filter(None, map(self._calls.get, lease_ids)):
+            if call.interim_report is None:
+                continue
+            job_ids = {job.lease_id: job.job_id for job in call.leader.jobs}
+            records += [
+                LeasedRecord(each.lease_id, job_ids[each.lease_id], each.record)
+                for each in call.interim_report.jobs
+            ]
+        return records
 
     def list_ended(self, outcomes: Iterable[Outcome]) -> tuple[EndedCall, ...]:
         """Return the calls that have run, and whose leaders have these unexpanded outcomes."""

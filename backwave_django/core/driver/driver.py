@@ -38,6 +38,7 @@ from backwave_django.core.driver.permits import PermitDesk
 from backwave_django.core.driver.rounds import RoundTimer
 from backwave_django.core.driver.slots import HeldLeases, RunningAttempt, Slots
 from backwave_django.core.driver.suspects import TrialScheduler
+from backwave_django.core.lifecycle.items import LeasedRecord
 from backwave_django.core.lifecycle.job import LeasedJob
 from backwave_django.core.lifecycle.leases import HeartbeatResult, RenewalStatus
 from backwave_django.core.lifecycle.outcomes import ReportStatus
@@ -149,6 +150,11 @@ class Driver:
     def has_left_leases(self) -> bool:
         """Whether the shutdown has left the leases of running exclusive jobs to expire."""
         return bool(self._held.left_to_expire)
+
+    @property
+    def records_of_left_leases(self) -> list[LeasedRecord]:
+        """The done items of the jobs whose leases were left. No outcome will store them."""
+        return self._held.calls.list_interim_records(self._held.left_to_expire)
 
     @property
     def timeout_at(self) -> datetime | None:

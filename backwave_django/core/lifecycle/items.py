@@ -7,7 +7,8 @@ dead-lettered a job. Such an item waits for a requeue, while its neighbours go o
 
 import json
 from collections.abc import Iterator
-from typing import Final, Self
+from typing import Final, NamedTuple, Self
+from uuid import UUID
 
 import msgspec
 from msgspec import Struct
@@ -73,3 +74,11 @@ class ItemRecord(Struct, frozen=True):
     def without_messages(self) -> Self:
         """Return the record as it is stored if ``HISTORY`` keeps no error messages."""
         return replace(self, failed=tuple(replace(each, message="") for each in self.failed))
+
+
+class LeasedRecord(NamedTuple):
+    """The record of a job's items, as the attempt with this lease has it."""
+
+    lease_id: UUID
+    job_id: UUID
+    record: ItemRecord

@@ -24,7 +24,7 @@ class BatchContext(JobContext):
     def begin_call(
         self, items: CallItems, *, is_atomic: bool, must_stop: Callable[[], bool]
     ) -> None:
-        """Note where ``done`` and ``fail`` report to, and when ``done`` must stop the function."""
+        """Note where ``done`` and ``fail`` report to, and when they must stop the function."""
         self._must_stop = must_stop
         self._items = items
         self._is_atomic = is_atomic
@@ -33,9 +33,7 @@ class BatchContext(JobContext):
         """See ``JobContext.done``."""
         self._refuse_if_atomic("ctx.done()", "remove the call")
         self._items.mark_done(items)
-        if self._must_stop() and self._items.is_between_items:
-            self._items.has_stopped_function = True
-            self.raise_if_cancelled()
+        self._stop_between_requests()
 
     def fail(self, item: object, error: object) -> None:
         """See ``JobContext.fail``."""
@@ -46,6 +44,12 @@ class BatchContext(JobContext):
                 "backwave.GiveUp(reason)"
             )
         self._items.mark_failed(item, error)
+        self._stop_between_requests()
+
+    def _stop_between_requests(self) -> None:
+        if self._must_stop() and self._items.is_between_requests:
+            self._items.has_stopped_function = True
+            self.raise_if_cancelled()
 
     def _refuse_if_atomic(self, what: str, cure: str) -> None:
         if self._is_atomic:

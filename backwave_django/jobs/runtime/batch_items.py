@@ -4,8 +4,9 @@
 index in the joined list that the function gets.
 """
 
+import time
 from collections import Counter
-from collections.abc import Callable, Hashable, Sequence
+from collections.abc import Callable, Hashable, Iterator, Sequence
 from contextlib import suppress
 from functools import cached_property, partial
 from reprlib import repr as abbreviate
@@ -16,6 +17,7 @@ from django.db import connections
 lazy from django.db.backends.base.base import BaseDatabaseWrapper
 
 from backwave_django.core.errors import UsageError
+from backwave_django.jobs.runtime.report_bursts import ReportBursts
 from backwave_django.jobs.runtime.testcases import is_only_in_testcase_transaction
 
 #: The function cannot change such items, so they need no second copy.
@@ -33,6 +35,11 @@ class _Commit:
     """Tells whether the transaction that is open on a connection has since been committed."""
 
     def __init__(self, connection: BaseDatabaseWrapper) -> None:
+        if not connection.in_atomic_block:
+            raise UsageError(
+                f"ctx.done() cannot tell when the database {connection.alias!r} commits, because "
+                "its autocommit is off: use transaction.atomic() instead"
+            )
         self.connection = connection
         self.has_happened = False
         connection.on_commit(self)
@@ -59,7 +66,8 @@ class CallItems:
         self._decode_again = decode_again
         self._done: list[_DoneReport] = []
         self._errors: dict[int, BaseException] = {}
-        #: Whether ``ctx.done`` has raised ``Cancelled``.
+        self._bursts = ReportBursts()
+        #: Whether a report has raised ``Cancelled``.
         self.has_stopped_function = False
 
     @property
@@ -68,20 +76,27 @@ class CallItems:
         return bool(self._errors)
 
     @property
-    def is_between_items(self) -> bool:
-        """Whether, after a ``mark_done``, items are left and no transaction is open."""
+    def is_between_requests(self) -> bool:
+        """Whether the function has reported on all that it has sent, and has items left.
+
+        That is never so inside a transaction, nor for a function that reports no done items.
+        """
+        if not (self._done and self._bursts.is_complete) or any(_iter_open_transactions()):
+            return False
         results = self.collect_results()
-        has_items_left = len(results.done) + len(results.errors) < len(self._given)
-        return has_items_left and not self._done[-1].commits
+        return len(results.done) + len(results.errors) < len(self._given)
 
     def mark_done(self, items: Sequence[object]) -> None:
         """Count ``items`` as done, once the transactions that are open now have committed."""
         firsts = list(map(partial(self._find_first, method="done"), items))
-        self._done.append(_DoneReport(firsts, _await_open_transactions()))
+        commits = list(map(_Commit, _iter_open_transactions()))
+        self._done.append(_DoneReport(firsts, commits))
+        self._bursts.add(len(items), now=time.perf_counter())
 
     def mark_failed(self, item: object, error: BaseException) -> None:
         """Give ``error`` to all items that equal ``item``, unless they are done or have one."""
         self._errors.setdefault(self._find_first(item, method="fail"), error)
+        self._bursts.add(1, now=time.perf_counter())
 
     def collect_results(self) -> ItemResults:
         """Return what has become of the items so far. The function may still be running."""
@@ -162,17 +177,11 @@ class _Matcher:
         return next((first for other, first in self._others if other == item), None)
 
 
-def _await_open_transactions() -> list[_Commit]:
-    """Return a ``_Commit`` for each transaction that is open on this thread."""
-    commits = []
+def _iter_open_transactions() -> Iterator[BaseDatabaseWrapper]:
+    """Yield each connection of this thread that is in a transaction."""
     for connection in connections.all(initialized_only=True):
         if is_only_in_testcase_transaction(connection):
             continue
-        if connection.in_atomic_block:
-            commits.append(_Commit(connection))
-        elif connection.connection is not None and not connection.autocommit:
-            raise UsageError(
-                f"ctx.done() cannot tell when the database {connection.alias!r} commits, because "
-                "its autocommit is off: use transaction.atomic() instead"
-            )
-    return commits
+        lacks_autocommit = connection.connection is not None and not connection.autocommit
+        if connection.in_atomic_block or lacks_autocommit:
+            yield connection

@@ -40,8 +40,6 @@ from backwave_django.core.signals import Cancelled, HasLimitKey, Snooze
 from backwave_django.core.strings import dict_or_empty
 from backwave_django.jobs.handles import JobHandle
 from backwave_django.jobs.payload.values import encode_value
-from backwave_django.jobs.runtime.ancestors import Ancestor, JobAncestors, JobTypeWithOutput
-from backwave_django.jobs.runtime.cancellation import AttemptSignals
 from backwave_django.jobs.tags import (
     CANCEL_REASON_TAG,
     OUTSIDE_WINDOW,
@@ -51,6 +49,8 @@ from backwave_django.jobs.tags import (
     validate_tags,
 )
 from backwave_django.logs import current_job_context, current_job_log
+lazy from backwave_django.jobs.runtime.ancestors import Ancestor, JobAncestors, JobTypeWithOutput
+lazy from backwave_django.jobs.runtime.cancellation import AttemptSignals
 lazy from backwave_django.jobs.runtime.checkpoints import AttemptCheckpoints
 lazy from backwave_django.jobs.runtime.durable.steps import DurableSteps
 lazy from backwave_django.jobs.runtime.durable.waits import (
@@ -386,7 +386,9 @@ class JobContext:
         this does nothing.
 
         If another call is about to get the remaining items, as at the end of a shutdown, this
-        raises ``Cancelled`` after the report. It never does so inside a transaction.
+        raises ``Cancelled`` after the report, and so does a later ``fail``. They wait until the
+        function has reported on as many items in a row as after its previous request, and never
+        raise inside a transaction.
 
         Raises ``UsageError`` for an item that is not in the call, and in an atomic job.
         """

@@ -234,7 +234,7 @@ class Assignment(Struct, eq=False):
         return event
 
     def must_stop_between_items(self) -> bool:
-        """Return whether ``ctx.done`` should stop the function, whose next items would run twice.
+        """Return whether a report should stop the function, whose next items would run twice.
 
         After a timeout, its reports count for another ``LEASE_DURATION``, so it may finish. An
         async function stops at its ``await``, and any other thread may belong to a library.

@@ -73,7 +73,7 @@ def join_jobs(leader: LeasedJob, *, started_at: datetime) -> JoinedCall | e.OwnE
         elif members and not _may_share_call(member, members[0]):
             own_ends.append(e.AttemptReleased(lease_id=job.lease_id, started_at=started_at))
         else:
-            if len(member.items) > 1 and _needs_upcast(job, job_type):
+            if _needs_upcast(job, job_type):
                 member = member._replace(digest_after_upcast=digest_items(job, job_type))
             members.append(_add_record(member, job_type) if job.item_record else member)
     if own_ends and not leader.followers:
@@ -83,6 +83,9 @@ def join_jobs(leader: LeasedJob, *, started_at: datetime) -> JoinedCall | e.OwnE
             lease_id=leader.lease_id, started_at=started_at, own_ends=tuple(own_ends)
         )
     items = _join(members)
+    if not items and all(member.record for member in members):
+        # An earlier call has done all items, but its worker had to leave the leases to expire.
+        return e.AttemptSucceeded(leader.lease_id, started_at, started_at)
     args, kwargs = members[0].others
     if members[0].is_positional:
         call = Call((items.copy(), *args), kwargs)

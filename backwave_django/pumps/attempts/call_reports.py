@@ -49,12 +49,14 @@ class InterimReporter:
         if done == self._done:
             return None
         self._done = done
-        jobs = iter_job_reports(self._joined, ItemResults(done, {}), DistinctErrors())
+        jobs = iter_job_reports(
+            self._joined, ItemResults(done, {}), DistinctErrors(), is_interim=True
+        )
         return e.CallReport(tuple(jobs), (), has_progressed=True, finished_at=self._clock.now())
 
 
 def iter_job_reports(
-    joined: JoinedCall, results: ItemResults, errors: DistinctErrors
+    joined: JoinedCall, results: ItemResults, errors: DistinctErrors, *, is_interim: bool = False
 ) -> Iterator[e.JobReport]:
     """Sort the items of each job by their results, leaving out jobs without any."""
     positions = count()
@@ -72,18 +74,21 @@ def iter_job_reports(
         if done or failed or member.record:
             yield e.JobReport(
                 member.job.lease_id,
-                _build_record(joined, member, done),
+                _build_record(joined, member, done, is_interim=is_interim),
                 tuple(e.ItemsWithError(tuple(failed[number]), number) for number in failed),
                 tuple(unreported),
             )
 
 
-def _build_record(joined: JoinedCall, member: Member, done: list[int]) -> ItemRecord:
+def _build_record(
+    joined: JoinedCall, member: Member, done: list[int], *, is_interim: bool
+) -> ItemRecord:
     if earlier := member.record:
         return replace(earlier, done=(*earlier.done, *done), failed=earlier.given_up)
     size = len(member.items)
-    # The record is not stored for a single item, nor after a success.
-    if size == 1 or len(done) == size:
+    # An outcome stores no record for a single item, nor after a success. An interim one may be
+    # stored without an outcome.
+    if not is_interim and (size == 1 or len(done) == size):
         return ItemRecord("", size, tuple(done))
     digest = member.digest_after_upcast or digest_items(member.job, joined.job_type)
     return ItemRecord(digest, size, tuple(done))

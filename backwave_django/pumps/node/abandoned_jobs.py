@@ -2,13 +2,14 @@
 
 It cancels their SQL, which could otherwise run on in the database. A stopping pump does not release
 an exclusive job that is still running, because a second run would overlap it. The end of the
-process does stop such a job, so its lease is then shortened to a few seconds.
+process does stop such a job, so its lease is then shortened to a few seconds. If it is a call of a
+function with ``batch``, its done items are stored too.
 """
 
 import os
 import threading
 import time
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from datetime import timedelta
 from functools import partial
@@ -18,10 +19,12 @@ from uuid import UUID
 from django.db import Error as DatabaseError
 
 from backwave_django.core.errors import StoreError
+from backwave_django.core.lifecycle.items import LeasedRecord
 from backwave_django.logs import SafeLogger
 from backwave_django.monitor.database import database_clock
 from backwave_django.pumps.node.shutdown import EXIT_JOBS_ABANDONED
 from backwave_django.pumps.pump.pump import Pump
+from backwave_django.store import default_store
 from backwave_django.store.maintenance.hosts import shorten_leases_of_pumps
 
 logger = SafeLogger("backwave.pump")
@@ -42,6 +45,16 @@ def abandon_running_jobs(pumps: Collection[Pump], *, using: str) -> None:
     is_sql_stopped = _run_on_threads(halts, until=deadline)
     if is_sql_stopped and pump_ids:
         _run_on_threads([partial(_shorten_leases, pump_ids, using=using)], until=deadline)
+    drivers = [pump.driver for pump in stopped if pump.driver]
+    if records := [record for driver in drivers for record in driver.records_of_left_leases]:
+        _run_on_threads([partial(_save_done_items, records, using=using)], until=deadline)
+
+
+def _save_done_items(records: Sequence[LeasedRecord], *, using: str) -> None:
+    try:
+        default_store(using).save_records_of_leases(records)
+    except StoreError as error:
+        logger.warning("the done items of unfinished exclusive jobs will run again: %s", error)
 
 
 def _shorten_leases(pumps: Collection[UUID], *, using: str) -> None:

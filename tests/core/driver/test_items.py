@@ -142,6 +142,19 @@ def test_interim_report_counts_if_the_function_never_ends():
     assert [each.kind for each in list_outcomes(pump, c.Release)] == ["released", "succeeded"]
 
 
+def test_done_items_of_an_exclusive_call_are_left_with_its_leases():
+    calls = call(1, 2, is_exclusive=True), call(3, is_exclusive=True)
+    pump = start(*calls, shutdown_timeout=timedelta(seconds=4))
+    pump.send(e.DrainRequested(), 1)
+    done = about(2, count=1, done=(0,))
+    pump.driver.record_interim_reports({d.lease(1): report_of(done)})
+    pump.send(d.TICK, 5)
+    assert list_outcomes(pump, c.Release) == []
+    assert pump.driver.records_of_left_leases == [
+        (d.lease(2), calls[0].jobs[1].job_id, done.record)
+    ]
+
+
 def test_late_interim_report_hides_no_failed_item():
     pump = start(call(1, 2), call(3))
     done, failed = about(1, count=1, done=(0,)), about(2, count=1, failed=[(0, GIVE_UP)])

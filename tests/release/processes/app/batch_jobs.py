@@ -6,6 +6,7 @@ import os
 import signal
 import threading
 from contextlib import suppress
+from itertools import batched
 from pathlib import Path
 
 from django.contrib.auth.models import Group
@@ -112,6 +113,29 @@ def push_slowly(ids: list[int], gate: str, ctx: backwave.JobContext = backwave.c
             _begin_call([item], ctx)
             threading.Event().wait(0 if Path(gate).exists() else 0.1)
             ctx.done(item)
+
+
+@backwave.job("field.push_in_bulk", batch=backwave.Batch(500))
+def push_in_bulk(ids: list[int], gate: str, ctx: backwave.JobContext = backwave.context()) -> None:
+    """Send ten items in each slow request, and then report on them one by one."""
+    for some in batched(ids, 10, strict=False):
+        _begin_call(list(some), ctx)
+        threading.Event().wait(0 if Path(gate).exists() else 0.2)
+        for item in some[:-1]:
+            ctx.done(item)
+        ctx.fail(some[-1], backwave.GiveUp("rejected"))
+
+
+@backwave.job("field.push_once", batch=backwave.Batch(9))
+def push_once(ids: list[int], gate: str, ctx: backwave.JobContext = backwave.context()) -> None:
+    """Send all items in one request, which ends only after the call is asked to stop."""
+    _begin_call(ids, ctx)
+    with suppress(backwave.Cancelled):
+        while not Path(gate).exists():
+            threading.Event().wait(0.02)
+            ctx.raise_if_cancelled()
+    for item in ids:
+        ctx.done(item)
 
 
 if os.environ.get("FIELD_ATOMIC_BATCH"):

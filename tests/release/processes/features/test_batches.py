@@ -3,6 +3,7 @@
 import pytest
 from django.contrib.auth.models import Group
 
+from backwave_django import operations
 from backwave_django.models import Job, Lease, Outcome
 from tests.release.processes.app.batch_jobs import (
     DEAF,
@@ -15,6 +16,8 @@ from tests.release.processes.app.batch_jobs import (
     index,
     index_apart,
     push,
+    push_in_bulk,
+    push_once,
     push_slowly,
     push_unchecked,
     read_calls,
@@ -149,6 +152,41 @@ def test_deploy_stops_a_function_that_never_checks_between_two_items(runner, awa
     runner.runpumps()
     assert await_ends(runner) == [("succeeded", 0)] * 2
     assert sorted(await_calls(99)) == [[item] for item in range(99)]
+
+
+@pytest.mark.parametrize(
+    ("job_type", "count", "requests"),
+    [(push_in_bulk, 500, 50), (push_once, 9, 1)],
+    ids=["many requests", "one request"],
+)
+def test_deploy_lets_a_function_report_on_its_whole_request(
+    runner, await_calls, job_type, count, requests
+):
+    job_type.enqueue([*range(count)], str(runner.gate))
+    worker = runner.runpumps(SHUTDOWN_TIMEOUT=3)
+    await_calls(1)
+    worker.terminate()
+    assert worker.wait() == 0
+    runner.open_gate()
+    runner.runpumps()
+    await_ends(runner)
+    assert [item for call in await_calls(requests) for item in call] == [*range(count)]
+
+
+@pytest.mark.parametrize("lists", [([1], [2, HANGING, 3]), ([1, 2], [HANGING], [3])])
+def test_exclusive_call_keeps_its_done_items_although_it_hangs_through_a_deploy(
+    runner, await_calls, lists
+):
+    operations.set_limit(f"queue:{push_unchecked.queue}", number=1, actor="ada")
+    push_unchecked.enqueue_many([(ids, str(runner.gate)) for ids in lists])
+    worker = runner.runpumps(SHUTDOWN_TIMEOUT=1, LEASE_DURATION=3)
+    await_calls(3)
+    worker.terminate()
+    worker.wait()
+    runner.open_gate()
+    runner.runpumps()
+    assert {state for state, _spent in await_ends(runner)} == {"succeeded"}
+    assert sorted(call for call in await_calls(5) if call != [HANGING]) == [[1], [2], [3]]
 
 
 @pytest.mark.parametrize("stop", ["timeout", "deploy"])
