@@ -9,6 +9,7 @@ from django.conf import settings
 from django.core.exceptions import FieldError
 from django.db import connections, models
 from django.db.models import F, Q, QuerySet
+from django.db.models.expressions import CombinedExpression
 from django.utils import timezone
 
 from backwave_django.core.errors import InvalidOption
@@ -50,13 +51,13 @@ class Rows:
         if options.zone_field:
             _resolve(rows, "timezone", options.zone_field)
         if options.at:
-            self._check_at(_resolve(rows, "at", options.at))
+            self._check_at(_resolve(rows, "at", options.at), vendor=connections[rows.db].vendor)
         if not rows.query.standard_ordering:  # ``order_by`` does not undo a ``reverse``.
             rows = rows.reverse()
         self._rows = rows.using(rows.select_for_update().db).prefetch_related(None).order_by()
         self._columns = ("pk", *options.fields, *filter(None, (options.zone_field, options.at)))
 
-    def _check_at(self, column: Any) -> None:
+    def _check_at(self, column: Any, *, vendor: str) -> None:
         at = self._options.at
         self.at_field = getattr(column, "target", None)
         kind = getattr(column.output_field, "output_field", None) or column.output_field
@@ -66,6 +67,13 @@ class Rows:
             hint = "has auto_now, so each save would give a new run: use a field that you set"
             raise InvalidOption("at", at, hint)
         self.has_dates = not isinstance(kind, models.DateTimeField)
+        if vendor == "sqlite" and not self.has_dates and _shifts_a_date(column):
+            # Django's sum is then the text of a date. It lacks the hours, and equals no datetime.
+            hint = (
+                "adds a duration to a date, which SQLite cannot compare: keep it a date with "
+                "Cast(..., DateField()), and shift it with after="
+            )
+            raise InvalidOption("at", at, hint)
         if self._options.zone_field and not self.has_dates:
             hint = f"changes nothing for the datetime {at!r}: remove it, and use ctx.only_during"
             raise InvalidOption("timezone", F(self._options.zone_field), hint)
@@ -130,8 +138,6 @@ class Rows:
         rows = self._rows.values_list(*self._columns)
         if start.pk is not None:
             # With both conditions in one query, each page would sort all rows of one date again.
-            # On SQLite, a date plus a duration equals no value without a ``Cast``, so this misses
-            # the rows of such a time that are beyond its first page.
             page = list(rows.filter(**{at: start.at}, pk__gt=start.pk).order_by("pk")[:PAGE_SIZE])
             return page, Position(start.at, page[-1][0] if len(page) == PAGE_SIZE else None)
         rows = rows.filter(**{f"{at}__lt": self._first_value_above(until)})
@@ -205,6 +211,18 @@ def _check_queryset(rows: object) -> QuerySet[Any]:
         if is_refused:
             raise InvalidOption("each", meta.label, hint)
     return rows
+
+
+def _shifts_a_date(column: Any) -> bool:
+    """Return whether an expression adds a duration to a date, or subtracts one from it."""
+    operands = [
+        operand
+        for part in column.flatten()
+        if isinstance(part, CombinedExpression)
+        for operand in part.get_source_expressions()
+    ]
+    kinds = {operand.output_field.get_internal_type() for operand in operands}
+    return {"DateField", "DurationField"} <= kinds
 
 
 def _is_tenant(model: type[models.Model]) -> bool:

@@ -3,7 +3,7 @@
 from datetime import UTC, date, datetime, timedelta
 
 import pytest
-from django.db import connection
+from django.core.checks import run_checks
 from django.db.models import DateField, F
 from django.db.models.functions import Cast
 from django.utils import timezone
@@ -308,14 +308,23 @@ def test_date_is_shifted_on_the_wall_clock_of_its_row(harness, note, ran):
     assert count_missed() == 0
 
 
+@pytest.mark.database("sqlite")
+def test_date_plus_a_duration_is_refused_on_sqlite(harness, note):
+    def each():
+        return active().annotate(due_at=F("day") + 9 * HOUR)
+
+    deploy(note, each=each, at="due_at", within="1 hour")
+    (message,) = [each.msg for each in run_checks() if each.id == "backwave.E083"]
+    assert "Cast(..., DateField())" in message
+
+
+@pytest.mark.database("postgresql", "mysql")
 @pytest.mark.parametrize("zone", ["Asia/Tokyo", "America/New_York"])
 @pytest.mark.usefixtures("small_pages")
 def test_date_plus_a_duration_runs_at_that_time(harness, note, ran, settings, zone):
     def each():
         return active().annotate(due_at=F("day") + 9 * HOUR)
 
-    if connection.vendor == "sqlite":
-        pytest.skip("there, Django's sum is the text of a date, which equals no datetime")
     settings.TIME_ZONE = zone
     deploy(note, each=each, at="due_at", within="1 hour")
     rows = [Visit.objects.create(day=date(2027, 3, 3)).pk for _ in range(3)]
