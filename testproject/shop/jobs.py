@@ -139,6 +139,7 @@ def index_lines(line_ids: list[int], ctx: backwave.JobContext = backwave.context
     """Send the lines of many orders to the search service, in as few requests as it allows."""
     logger.info("indexing %d order lines", len(line_ids))
     for some in batched(line_ids, search.MAX_DOCUMENTS, strict=False):
+        ctx.raise_if_cancelled()
         lines = OrderLine.objects.filter(pk__in=some).select_related("product")
         documents = {line.pk: (line.product.name, line.quantity) for line in lines}
         try:

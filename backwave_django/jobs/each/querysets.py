@@ -172,7 +172,8 @@ class Rows:
             return False
         at = self._options.at
         values = self._rows.filter(**{f"{at}__isnull": False}).values_list(at, flat=True)
-        return any(timezone.is_naive(value) for value in values[:1])
+        value = values.first()
+        return value is not None and timezone.is_naive(value)
 
     def _to_parameter(self, value: datetime) -> datetime:
         """Return what the database finds equal to this value of ``at``."""

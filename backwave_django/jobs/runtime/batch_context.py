@@ -1,7 +1,7 @@
 """The ``ctx`` of a function with ``batch``."""
 
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from datetime import datetime
 from functools import cached_property
 from typing import Never
@@ -21,11 +21,8 @@ class BatchContext(JobContext):
     It does so even if the call has only one job, so that any test finds the mistake.
     """
 
-    def begin_call(
-        self, items: CallItems, *, is_atomic: bool, must_stop: Callable[[], bool]
-    ) -> None:
-        """Note where ``done`` and ``fail`` report to, and when they must stop the function."""
-        self._must_stop = must_stop
+    def begin_call(self, items: CallItems, *, is_atomic: bool) -> None:
+        """Note where ``done`` and ``fail`` report to."""
         self._items = items
         self._is_atomic = is_atomic
 
@@ -33,7 +30,6 @@ class BatchContext(JobContext):
         """See ``JobContext.done``."""
         self._refuse_if_atomic("ctx.done()", "remove the call")
         self._items.mark_done(items)
-        self._stop_between_requests()
 
     def fail(self, item: object, error: object) -> None:
         """See ``JobContext.fail``."""
@@ -44,12 +40,6 @@ class BatchContext(JobContext):
                 "backwave.GiveUp(reason)"
             )
         self._items.mark_failed(item, error)
-        self._stop_between_requests()
-
-    def _stop_between_requests(self) -> None:
-        if self._must_stop() and self._items.is_between_requests:
-            self._items.has_stopped_function = True
-            self.raise_if_cancelled()
 
     def _refuse_if_atomic(self, what: str, cure: str) -> None:
         if self._is_atomic:

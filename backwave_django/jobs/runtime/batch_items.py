@@ -4,9 +4,8 @@
 index in the joined list that the function gets.
 """
 
-import time
 from collections import Counter
-from collections.abc import Callable, Hashable, Iterator, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from contextlib import suppress
 from functools import cached_property, partial
 from reprlib import repr as abbreviate
@@ -17,7 +16,6 @@ from django.db import connections
 lazy from django.db.backends.base.base import BaseDatabaseWrapper
 
 from backwave_django.core.errors import UsageError
-from backwave_django.jobs.runtime.report_bursts import ReportBursts
 from backwave_django.jobs.runtime.testcases import is_only_in_testcase_transaction
 
 #: The function cannot change such items, so they need no second copy.
@@ -35,11 +33,6 @@ class _Commit:
     """Tells whether the transaction that is open on a connection has since been committed."""
 
     def __init__(self, connection: BaseDatabaseWrapper) -> None:
-        if not connection.in_atomic_block:
-            raise UsageError(
-                f"ctx.done() cannot tell when the database {connection.alias!r} commits, because "
-                "its autocommit is off: use transaction.atomic() instead"
-            )
         self.connection = connection
         self.has_happened = False
         connection.on_commit(self)
@@ -66,37 +59,20 @@ class CallItems:
         self._decode_again = decode_again
         self._done: list[_DoneReport] = []
         self._errors: dict[int, BaseException] = {}
-        self._bursts = ReportBursts()
-        #: Whether a report has raised ``Cancelled``.
-        self.has_stopped_function = False
 
     @property
     def has_errors(self) -> bool:
         """Whether the function has failed any item."""
         return bool(self._errors)
 
-    @property
-    def is_between_requests(self) -> bool:
-        """Whether the function has reported on all that it has sent, and has items left.
-
-        That is never so inside a transaction, nor for a function that reports no done items.
-        """
-        if not (self._done and self._bursts.is_complete) or any(_iter_open_transactions()):
-            return False
-        results = self.collect_results()
-        return len(results.done) + len(results.errors) < len(self._given)
-
     def mark_done(self, items: Sequence[object]) -> None:
         """Count ``items`` as done, once the transactions that are open now have committed."""
         firsts = list(map(partial(self._find_first, method="done"), items))
-        commits = list(map(_Commit, _iter_open_transactions()))
-        self._done.append(_DoneReport(firsts, commits))
-        self._bursts.add(len(items), now=time.perf_counter())
+        self._done.append(_DoneReport(firsts, _await_open_transactions()))
 
     def mark_failed(self, item: object, error: BaseException) -> None:
         """Give ``error`` to all items that equal ``item``, unless they are done or have one."""
         self._errors.setdefault(self._find_first(item, method="fail"), error)
-        self._bursts.add(1, now=time.perf_counter())
 
     def collect_results(self) -> ItemResults:
         """Return what has become of the items so far. The function may still be running."""
@@ -177,11 +153,17 @@ class _Matcher:
         return next((first for other, first in self._others if other == item), None)
 
 
-def _iter_open_transactions() -> Iterator[BaseDatabaseWrapper]:
-    """Yield each connection of this thread that is in a transaction."""
+def _await_open_transactions() -> list[_Commit]:
+    """Return a ``_Commit`` for each transaction that is open on this thread."""
+    commits = []
     for connection in connections.all(initialized_only=True):
         if is_only_in_testcase_transaction(connection):
             continue
-        lacks_autocommit = connection.connection is not None and not connection.autocommit
-        if connection.in_atomic_block or lacks_autocommit:
-            yield connection
+        if connection.in_atomic_block:
+            commits.append(_Commit(connection))
+        elif connection.connection is not None and not connection.autocommit:
+            raise UsageError(
+                f"ctx.done() cannot tell when the database {connection.alias!r} commits, because "
+                "its autocommit is off: use transaction.atomic() instead"
+            )
+    return commits

@@ -385,11 +385,6 @@ class JobContext:
         equal items as done, even if they have failed before. If you call the function directly,
         this does nothing.
 
-        If another call is about to get the remaining items, as at the end of a shutdown, this
-        raises ``Cancelled`` after the report, and so does a later ``fail``. They wait until the
-        function has reported on as many items in a row as after its previous request, and never
-        raise inside a transaction.
-
         Raises ``UsageError`` for an item that is not in the call, and in an atomic job.
         """
         if self._is_stored:

@@ -23,7 +23,7 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from datetime import UTC, datetime, timedelta
-from threading import Thread, current_thread
+from threading import Thread
 from typing import Final, cast
 from uuid import UUID
 
@@ -232,18 +232,6 @@ class Assignment(Struct, eq=False):
         if self.call_report is not None and isinstance(event, e.EVENTS_WITH_ITEMS):
             return cast("End", replace(event, items=self.call_report))
         return event
-
-    def must_stop_between_items(self) -> bool:
-        """Return whether a report should stop the function, whose next items would run twice.
-
-        After a timeout, its reports count for another ``LEASE_DURATION``, so it may finish. An
-        async function stops at its ``await``, and any other thread may belong to a library.
-        """
-        reason = self.signals.cancel_reason
-        if reason is None or self.is_task or current_thread() is not self.thread:
-            return False
-        is_being_released = reason not in {CancelReason.TIMEOUT, CancelReason.OPERATOR}
-        return is_being_released or self.loses_transactions
 
     def note_commit(self) -> None:
         """Note that an atomic job has committed, so that a stopping pump awaits its callbacks."""

@@ -54,8 +54,6 @@ class BatchExecution(JobExecution, kw_only=True, eq=False):
         return self._add_report(ended, results)
 
     def _store_return_value(self, value: object) -> None:
-        if self.items.has_stopped_function:  # It has caught that, and may have skipped items.
-            self.context.raise_if_cancelled()
         parts = value if isinstance(value, list | tuple) else [value]
         if any(isinstance(part, _LAZY_TYPES) for part in parts):
             self._return_value = value  # It is refused as an output, as that of any job.

@@ -595,9 +595,7 @@ class AttemptRunner:
     ) -> CallItems:
         """Return the items of a call, on which its function reports, and which the pump reads."""
         items = CallItems(joined.items, decode_again=joined.decode_items_again)
-        context.begin_call(
-            items, is_atomic=joined.job_type.atomic, must_stop=assignment.must_stop_between_items
-        )
+        context.begin_call(items, is_atomic=joined.job_type.atomic)
         assignment.poll_done_items = InterimReporter(joined, items, self._clock).build_if_changed
         return items
 

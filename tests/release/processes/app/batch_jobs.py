@@ -108,17 +108,17 @@ def push_unchecked(
 @backwave.job("field.push_slowly", batch=backwave.Batch(99), limit=backwave.Limit("pushes", 1))
 def push_slowly(ids: list[int], gate: str, ctx: backwave.JobContext = backwave.context()) -> None:
     """Never check for a stop, and take a while for each item until the gate is open."""
-    with suppress(backwave.Cancelled):  # The skipped items must not count as done.
-        for item in ids:
-            _begin_call([item], ctx)
-            threading.Event().wait(0 if Path(gate).exists() else 0.1)
-            ctx.done(item)
+    for item in ids:
+        _begin_call([item], ctx)
+        threading.Event().wait(0 if Path(gate).exists() else 0.1)
+        ctx.done(item)
 
 
 @backwave.job("field.push_in_bulk", batch=backwave.Batch(500))
 def push_in_bulk(ids: list[int], gate: str, ctx: backwave.JobContext = backwave.context()) -> None:
     """Send ten items in each slow request, and then report on them one by one."""
     for some in batched(ids, 10, strict=False):
+        ctx.raise_if_cancelled()
         _begin_call(list(some), ctx)
         threading.Event().wait(0 if Path(gate).exists() else 0.2)
         for item in some[:-1]:

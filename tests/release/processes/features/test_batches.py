@@ -142,16 +142,18 @@ def test_each_item_is_sent_once_although_its_call_is_stopped(
 
 
 @pytest.mark.parametrize("pool", ["threads", "processes"])
-def test_deploy_stops_a_function_that_never_checks_between_two_items(runner, await_calls, pool):
+def test_deploy_keeps_the_done_items_of_a_function_that_never_checks(runner, await_calls, pool):
     push_slowly.enqueue_many([(ids, str(runner.gate)) for ids in ([0], [*range(1, 99)])])
-    worker = runner.runpumps(POOL_TYPE=pool, POOL_SIZE=1, SHUTDOWN_TIMEOUT=2)
-    await_calls(3)
+    worker = runner.runpumps(POOL_TYPE=pool, POOL_SIZE=1, SHUTDOWN_TIMEOUT=2, LEASE_DURATION=3)
+    *done, _in_flight = await_calls(5)
     worker.terminate()
-    assert worker.wait() == 0
+    worker.wait()
     runner.open_gate()
     runner.runpumps()
-    assert await_ends(runner) == [("succeeded", 0)] * 2
-    assert sorted(await_calls(99)) == [[item] for item in range(99)]
+    assert [state for state, _spent in await_ends(runner)] == ["succeeded"] * 2
+    calls = await_calls(99)
+    assert [calls.count(call) for call in done] == [1] * len(done)
+    assert {item for (item,) in calls} == set(range(99))
 
 
 @pytest.mark.parametrize(
