@@ -172,7 +172,7 @@ class Rows:
             return False
         at = self._options.at
         values = self._rows.filter(**{f"{at}__isnull": False}).values_list(at, flat=True)
-        value = values.first()
+        value = next(iter(values[:1]), None)
         return value is not None and timezone.is_naive(value)
 
     def _to_parameter(self, value: datetime) -> datetime:
