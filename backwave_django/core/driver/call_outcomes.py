@@ -289,7 +289,8 @@ def _without_evidence(outcome: Outcome) -> Outcome:
 
 def _hide_error(call: LeasedJob, outcome: Outcome) -> Outcome:
     """Return the outcome of a shared call that has raised, as the users of its jobs may see it."""
-    assert outcome.failure is not None, "the call has raised"
+    if outcome.failure is None:  # The release of an atomic call does not store its reason.
+        return outcome
     message = _HIDDEN_MESSAGE if call.owner is None else outcome.failure.message
     return outcome._replace(failure=outcome.failure._replace(message=message, traceback=""))
 

@@ -105,6 +105,13 @@ def test_error_of_a_shared_call_is_shown_only_to_its_owner(owner, is_shown):
     assert [each.log for each in outcomes] == [f"sending\n{RAISED.traceback}", None]
 
 
+def test_atomic_call_that_could_not_commit_releases_its_jobs():
+    event = e.AttemptReleased(lease_id=d.lease(1), started_at=d.T0, ran=True, failure=RAISED)
+    outcome = d.release(1, now=d.T0)
+    outcomes = CallJudge().decide(call(1, 2), outcome, event)
+    assert [(each.kind, each.failure) for each in outcomes] == [("released", None)] * 2
+
+
 def test_leader_keeps_the_stack_of_a_crash():
     crash = e.AttemptCrashed(lease_id=d.lease(1), started_at=d.T0, failure=RAISED)
     assert [each.failure.traceback for each in decide(call(1, 2), crash)] == [RAISED.traceback, ""]
