@@ -46,7 +46,7 @@ FOLLOWED: set[str] = set()
 #: These say how things are and ask for nothing, or for something outside of Backwave.
 NOT_FOLLOWED = {
     *("alert clock", "alert standby", "alert snapshot", "alert undelivered", "alert held"),
-    *("alert killed", "alert outage"),
+    *("alert killed", "alert outage", "reason dismissed"),
     *(f"reason {code}" for code in ("ended", "lost", "crashed", "duplicate", "parent", "share")),
     *(f"reason {code}" for code in ("deadline", "not_due", "paused", "window", "limit", "rate")),
     *(f"reason {code}" for code in ("claimable", "unsettled", "no_lease", "lapsed", "pump_gone")),
@@ -258,7 +258,9 @@ def test_erasure_finishes_once_the_failed_job_is_requeued():
         harness.fail_next(step, ValueError())
         harness.advance(days=1)
         found = monitor.compute_alerts(clock=harness.now)
-        assert "Requeue or delete it" in next(a.remedy for a in found if a.code == "erasure")
+        assert "Requeue, dismiss or delete it" in next(
+            a.remedy for a in found if a.code == "erasure"
+        )
         handle.requeue(actor="ada")
         harness.run_until_idle()
     assert (operations.owner_status("acme"), Job.objects.count()) == ("erased", 0)

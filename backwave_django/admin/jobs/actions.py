@@ -96,7 +96,7 @@ def _count_applicable(name: str, target: JobSelection) -> int:
         return count - len(closed)
     # What remains is "run now" on jobs that were picked one by one. These are already loaded, so
     # the rule of ``run_now_skips`` is applied here: count those neither due nor in a wait.
-    now = monitor.database_clock()
+    now = target.clock or monitor.database_clock()
     later = [job for job in target.jobs if job.state == JobState.SCHEDULED and job.due_at > now]
     monitor.prefetch_open_waits(later)
     return sum(not monitor.get_open_waits(job) for job in later if job.pk not in closed)

@@ -73,7 +73,11 @@ def test_each_action_needs_its_permission_and_that_of_its_page(login_with, model
         client = login_with(*permissions)
         assert client.get(url).status_code == 403
         assert client.post(url, {"seen": "0", "reason": "x"}).status_code == 403
-    assert login_with(f"view_{model}", action.permission).get(url).status_code == 200
+    needed = [f"view_{model}", action.permission]
+    if action.name == "correct":  # It also shows the arguments, and enqueues a job.
+        assert login_with(*needed).get(url).status_code == 403
+        needed += ["view_jobtype", "run_jobtype", "view_job_sensitive"]
+    assert login_with(*needed).get(url).status_code == 200
     assert not OperatorAction.objects.exists()
 
 

@@ -4,6 +4,7 @@ import threading
 from datetime import timedelta
 
 import pytest
+from django.utils.html import strip_tags
 
 import backwave_django as backwave
 from backwave_django import monitor, operations
@@ -332,7 +333,7 @@ def test_wait_names_the_keepers_and_what_they_wait_for(harness, admin_client):
     assert "exports:1 is at its limit: 1 of 1 jobs are under way" in reason.text
     assert "limit" not in [each.code for each in first.explain()]
     for page in ("limit/", f"job/{second.id}/change/"):
-        assert keeper in admin_client.get(f"/admin/backwave/{page}").content.decode()
+        assert keeper in strip_tags(admin_client.get(f"/admin/backwave/{page}").text)
 
 
 def severe_alerts(harness):

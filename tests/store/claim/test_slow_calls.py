@@ -31,10 +31,9 @@ def poll(store, now):
 
 
 @pytest.mark.database("postgresql")
-@pytest.mark.parametrize("kind", KINDS)
-def test_claim_does_not_read_the_backlog_again(open_store, kind):
+def test_claim_does_not_read_the_backlog_again(open_store):
     store = open_store()
-    enqueue_backlog(store, 1_000, **KINDS[kind])
+    enqueue_backlog(store, 1_000)  # Jobs with a limit key would also be read to shelve them.
     assert poll(store, T0) == []
     store.enqueue([new_job(1, wire_name="shop.mail", due_at=T0)])
     found = []

@@ -1,6 +1,7 @@
 """Each public way to read or change a job, tried from its own tenant and from another one."""
 
 import inspect
+import json
 from contextlib import suppress
 from functools import partial
 from io import StringIO
@@ -25,6 +26,7 @@ from tests.release.processes.tenants.models import Tenant
 
 SECRET = "link-of-acme"  # noqa: S105
 AS_OTHER_TENANT_ACTOR = {"actor": "eve"}
+OTHER_ARGUMENTS = {"link": "other"}
 
 
 @backwave.job("tenants.waiting")
@@ -114,8 +116,11 @@ ACCESS_PATHS = {
     },
     **{
         f"JobHandle.{name}": job(name, "dead", **AS_OTHER_TENANT_ACTOR)
-        for name in ("requeue", "delete")
+        for name in ("requeue", "delete", "dismiss")
     },
+    "JobHandle.correct": lambda it: (
+        JobHandle(it.dead).correct(arguments=OTHER_ARGUMENTS, **AS_OTHER_TENANT_ACTOR).result
+    ),
     **{f"JobHandle.{name}": job(name, "waiting", "go") for name in ("send", "asend")},
     "JobHandle.waiting_for": job("waiting_for", "waiting"),
     "JobHandle.rerun": job("rerun", "done", **AS_OTHER_TENANT_ACTOR),
@@ -176,9 +181,16 @@ ACCESS_PATHS = {
         f"{name}{label}": lambda it, name=name, more=more: capture_command_output(
             name, *([f"--workflow={it.failed}", *more] if more else [it.dead])
         )
-        for name, extra in (("backwave_requeue", "--reason=x"), ("backwave_delete", "--number=2"))
+        for name, extra in (
+            ("backwave_requeue", "--reason=x"),
+            ("backwave_delete", "--number=2"),
+            ("backwave_dismiss", "--reason=x"),
+        )
         for label, more in (("", []), (" many", [extra]), (" dry", ["--dry-run"]))
     },
+    "backwave_correct": lambda it: capture_command_output(
+        "backwave_correct", it.dead, f"--args={json.dumps(OTHER_ARGUMENTS)}"
+    ),
     "backwave_run_now": lambda it: capture_command_output("backwave_run_now", it.later),
     "backwave_rerun": lambda it: capture_command_output("backwave_rerun", it.done),
 }
@@ -217,7 +229,7 @@ WITHOUT_JOB_ACCESS = {
     "WorkflowHandle": "id",
     "BackwaveBackend": "check enqueue aenqueue validate_task",
     "backwave": "add_schedule aenqueue chain context current job job_of job_options parallel "
-    "schedule service save_schedule delete_schedule",
+    "schedule service save_schedule delete_schedule enqueue_many aenqueue_many",
     "operations": "target_states actor_for dependents_of left_out tally redact_conditions pause "
     "resume set_limit limit_queue rate_queue limit_key rate_key open_queue drain pause_schedule "
     "resume_schedule trigger_schedule save_schedule delete_schedule acknowledge_failure "
