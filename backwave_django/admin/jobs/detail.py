@@ -206,7 +206,7 @@ class JobPageBuilder:
             # Whether the page reveals sensitive values. It is unrelated to ``DependencyRow.open``.
             "open": self._may_see_sensitive,
             "buttons": self._admin.get_action_buttons(
-                self._request, JobSelection.from_jobs([job]), job
+                self._request, JobSelection.from_jobs([job], clock=clock), job
             ),
             "payload": self._build_displayed_value(job, "payload"),
             "output": self._build_displayed_value(job, "output"),
