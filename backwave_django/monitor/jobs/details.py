@@ -170,12 +170,7 @@ def read_job(
         reasons = explain_job_state(job, clock=clock, context=context)
     else:
         reasons = tuple(iter_job_state_reasons(job, clock, context))
-    parents: tuple[RelatedJob, ...] = ()
-    if job.has_parents:
-        parents = _read_related_jobs(job_id, own_column="child_id", relative_column="parent_id")
-    children: tuple[RelatedJob, ...] = ()
-    if job.has_children:
-        children = _read_related_jobs(job_id, own_column="parent_id", relative_column="child_id")
+    parents, children = _read_related_jobs(job)
     is_in_line = any(reason.code == "line" for reason in reasons)
     calls = read_ended_calls(attempts)
     limits = blocking_limits(job, context)
@@ -241,27 +236,25 @@ def _read_pumps_by_id(ids: Iterable[UUID | None]) -> dict[UUID | None, Pump | Fo
     return {pump.pk: pump for pump in pumps}
 
 
-def _read_related_jobs(
-    job_id: UUID, *, own_column: str, relative_column: str
-) -> tuple[RelatedJob, ...]:
+def _read_related_jobs(job: Any) -> tuple[tuple[RelatedJob, ...], tuple[RelatedJob, ...]]:
+    """Return the parents and the children of a job that says whether it has any."""
     alias = get_config().database
-    edges = Dependency.objects.using(alias).filter(**{own_column: job_id})
-    if relative_column == "parent_id":
-        edges = edges.exclude(kind="gather")  # Parts are counted instead.
-    edges = edges.order_by("id")[:MAX_EDGES]
-    ids = [getattr(edge, relative_column) for edge in edges]
+    edges = Dependency.objects.using(alias).order_by("id")
+    to_parents: list[Dependency] = []
+    if job.has_parents:  # Parts are counted instead.
+        to_parents += edges.filter(child_id=job.pk).exclude(kind="gather")[:MAX_EDGES]
+    to_children: list[Dependency] = []
+    if job.has_children:
+        to_children += edges.filter(parent_id=job.pk)[:MAX_EDGES]
+    ids = [edge.parent_id for edge in to_parents] + [edge.child_id for edge in to_children]
     jobs = Job.objects.using(alias).defer(*SENSITIVE_JOB_COLUMNS).in_bulk(ids)
-    return tuple(
-        RelatedJob(
-            relative_id,
-            jobs.get(relative_id),
-            edge.mode,
-            edge.settled,
-            edge.kind == "gather",
-            edge.kind == "line",
-        )
-        for relative_id, edge in zip(ids, edges, strict=True)
-    )
+
+    def describe(job_id: UUID, edge: Dependency) -> RelatedJob:
+        is_gather, is_line = edge.kind == "gather", edge.kind == "line"
+        return RelatedJob(job_id, jobs.get(job_id), edge.mode, edge.settled, is_gather, is_line)
+
+    parents = tuple(describe(edge.parent_id, edge) for edge in to_parents)
+    return parents, tuple(describe(edge.child_id, edge) for edge in to_children)
 
 
 class JobWithStateReason(NamedTuple):
