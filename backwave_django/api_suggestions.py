@@ -24,7 +24,7 @@ _COMMON_OPTION_SUGGESTIONS: Final[SuggestionTable] = {
     "meta headers description group shadow": "pass tags=",
     "rate_limit": 'declare limit=backwave.Limit("key", rate="10/second", strict=True)',
     "hook link_error on_success on_failure on_stopped": "declare a job with @backwave.on_outcome",
-    "ignore_result result_ttl failure_ttl save": 'pass retention={"SUCCEEDED": ...}',
+    "ignore_result result_ttl failure_ttl save": 'declare retention={"SUCCEEDED": ...}',
     "backend broker connection serializer": "remove it: jobs are stored in your database",
     "max_age retry_for": "pass retry=backwave.Retry(max_age=...)",
     "retry_backoff retry_backoff_max retry_jitter default_retry_delay initial multiplier maximum "

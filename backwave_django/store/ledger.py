@@ -76,25 +76,25 @@ _SELECT_ENTRIES_BELOW_FLOOR: Final = Statement(
     + f"row_key > %(after)s AND seconds <= %(floor)s ORDER BY row_key LIMIT {_PRUNE_PAGE}",
     Entry,
 )
-_DELETE_ENTRIES: Final = chunked_statement(
+# For a list of keys, MySQL may scan the table, and wait for the rows of other ledgers.
+_DELETE_ENTRY: Final = Statement(
     "DELETE FROM {ledger_entry}"
-    " WHERE ledger = %(id)s AND row_key {any:keys} AND seconds <= %(floor)s"
+    " WHERE ledger = %(id)s AND row_key = %(key)s AND seconds <= %(floor)s"
 )
 _INSERT_ENTRIES_SQL: Final = f"INSERT INTO {{ledger_entry}} (ledger, {_ENTRY_COLUMNS}) "
 _OR_UPDATE_SQL: Final = " {or_update:ledger, row_key} " + ", ".join(
     f"{name} = {{new:{name}}}" for name in Entry._fields[1:]
 )
-_WRITE_ENTRY: Final = Statement(
-    _INSERT_ENTRIES_SQL
-    + f"VALUES (%(id)s, {', '.join(f'%({name})s' for name in Entry._fields)})"
-    + _OR_UPDATE_SQL
-)
-_WRITE_ENTRIES_FROM_ARRAYS: Final = Statement(
+# PostgreSQL takes an array for each column. The other databases take one entry at a time.
+_WRITE_ENTRIES: Final = Statement(
     _INSERT_ENTRIES_SQL  # noqa: S608 - constants
     + """SELECT %(id)s, * FROM unnest(%(row_key)s::text[], %(seconds)s::bigint[],
   %(local_seconds)s::bigint[], %(job_id)s::uuid[], %(manual_walk)s::uuid[],
   %(is_released)s::boolean[])"""
-    + _OR_UPDATE_SQL
+    + _OR_UPDATE_SQL,
+    without_lateral=_INSERT_ENTRIES_SQL
+    + f"VALUES (%(id)s, {', '.join(f'%({name})s' for name in Entry._fields)})"
+    + _OR_UPDATE_SQL,
 )
 _RELEASE_ENTRY: Final = Statement(
     "UPDATE {ledger_entry} SET is_released = {true}"
@@ -155,10 +155,10 @@ def write_entries(session: Session, ledger_id: int, entries: Sequence[Entry]) ->
     if session.database.has_lateral:
         columns = (format_array_literal([*column]) for column in zip(*entries, strict=True))
         arrays = dict(zip(Entry._fields, columns, strict=True))
-        session.executor.execute(_WRITE_ENTRIES_FROM_ARRAYS, {"id": ledger_id, **arrays})
+        session.executor.execute(_WRITE_ENTRIES, {"id": ledger_id, **arrays})
     else:
         rows = [{"id": ledger_id, **entry._asdict()} for entry in entries]
-        session.executor.execute_many(_WRITE_ENTRY, rows)
+        session.executor.execute_many(_WRITE_ENTRIES, rows)
 
 
 def release_entry(session: Session, ledger_id: int, key: str, *, job_id: UUID) -> None:
@@ -175,7 +175,8 @@ def prune_entries(session: Session, ledger: Ledger) -> None:
             with session.executor.transaction():
                 # Without the ledger's lock, this could deadlock with a walk that writes these rows.
                 count_cancelled_runs(session, ledger.id, 0)
-                session.executor.execute(_DELETE_ENTRIES, parameters | {"keys": keys})
+                rows = [parameters | {"key": key} for key in keys]
+                session.executor.execute_many(_DELETE_ENTRY, rows)
         parameters["after"] = page[-1].row_key
 
 

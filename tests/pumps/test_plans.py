@@ -77,6 +77,7 @@ def test_newly_imported_type_renews_the_config_if_its_option_changes_it(
     row.declare()
     after = build_driver_config(group, pump_id=before.pump_id, stop=PumpStopConditions())
     is_changed = replace(after, job_versions=before.job_versions) != before
+    is_changed |= option == "retention"  # With a new config, the pump stores the type's periods.
     assert import_job_type_and_update_config(row.wire_name, before) == (
         after if is_changed else None
     )

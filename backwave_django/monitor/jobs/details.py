@@ -170,7 +170,9 @@ def read_job(
         reasons = explain_job_state(job, clock=clock, context=context)
     else:
         reasons = tuple(iter_job_state_reasons(job, clock, context))
-    parents, children = _read_related_jobs(job)
+    parents, children = _read_related_jobs(
+        job_id, has_parents=job.has_parents, has_children=job.has_children
+    )
     is_in_line = any(reason.code == "line" for reason in reasons)
     calls = read_ended_calls(attempts)
     limits = blocking_limits(job, context)
@@ -236,22 +238,24 @@ def _read_pumps_by_id(ids: Iterable[UUID | None]) -> dict[UUID | None, Pump | Fo
     return {pump.pk: pump for pump in pumps}
 
 
-def _read_related_jobs(job: Any) -> tuple[tuple[RelatedJob, ...], tuple[RelatedJob, ...]]:
-    """Return the parents and the children of a job that says whether it has any."""
+def _read_related_jobs(
+    job_id: UUID, *, has_parents: bool, has_children: bool
+) -> tuple[tuple[RelatedJob, ...], tuple[RelatedJob, ...]]:
+    """Return the parents and the children of a job."""
     alias = get_config().database
     edges = Dependency.objects.using(alias).order_by("id")
     to_parents: list[Dependency] = []
-    if job.has_parents:  # Parts are counted instead.
-        to_parents += edges.filter(child_id=job.pk).exclude(kind="gather")[:MAX_EDGES]
+    if has_parents:  # Parts are counted instead.
+        to_parents += edges.filter(child_id=job_id).exclude(kind="gather")[:MAX_EDGES]
     to_children: list[Dependency] = []
-    if job.has_children:
-        to_children += edges.filter(parent_id=job.pk)[:MAX_EDGES]
+    if has_children:
+        to_children += edges.filter(parent_id=job_id)[:MAX_EDGES]
     ids = [edge.parent_id for edge in to_parents] + [edge.child_id for edge in to_children]
     jobs = Job.objects.using(alias).defer(*SENSITIVE_JOB_COLUMNS).in_bulk(ids)
 
-    def describe(job_id: UUID, edge: Dependency) -> RelatedJob:
+    def describe(other: UUID, edge: Dependency) -> RelatedJob:
         is_gather, is_line = edge.kind == "gather", edge.kind == "line"
-        return RelatedJob(job_id, jobs.get(job_id), edge.mode, edge.settled, is_gather, is_line)
+        return RelatedJob(other, jobs.get(other), edge.mode, edge.settled, is_gather, is_line)
 
     parents = tuple(describe(edge.parent_id, edge) for edge in to_parents)
     return parents, tuple(describe(edge.child_id, edge) for edge in to_children)
