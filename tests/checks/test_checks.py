@@ -69,7 +69,7 @@ def test_all_checks_are_registered():
     registered = registry.registry.get_checks(include_deployment_checks=True)
     names = [f"{checks.__name__}.{each.name}" for each in iter_modules(checks.__path__)]
     # These are loaded only when a check needs them, and declare none of their own.
-    helpers = (".mysql", ".durability", ".resumable")
+    helpers = (".mysql", ".durability", ".resumable", ".row_schedules")
     modules = [sys.modules[name] for name in names if not name.endswith(helpers)]
     found = {
         one
