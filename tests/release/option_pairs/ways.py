@@ -89,6 +89,11 @@ WAYS_BY_MODULE = {
     "store/operators/workflows.py": "restart",
     # Celery's tasks declare no options of ours, and enqueue through ``BoundOptions``.
     "celery_broker/publishing.py": "enqueue",
+    # These build their jobs through ``BoundOptions`` too. The table has no column for what they add
+    # to that: ``tests/jobs/each`` and the tests of corrections try only the common options.
+    "jobs/each/declaration.py": "enqueue",
+    "jobs/each/walk_type.py": "enqueue",
+    "operations/corrections.py": "enqueue",
 }
 PAGE = ROOT / "docs/how-to/write/declare-and-enqueue.md"
 
